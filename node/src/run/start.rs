@@ -555,6 +555,7 @@ impl Node<'_> {
             Arc::new(front.activity.password_uses.clone()),
             Arc::new(clients.clone()),
             Arc::new(deliverer.clone()),
+            Arc::new(deliverer.lost_bounces()),
             outgoing.callouts.clone(),
             front.activity.guessing(),
             Arc::new(outgoing.sts.clone()),

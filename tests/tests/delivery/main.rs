@@ -24,6 +24,7 @@ mod next_hops;
 mod pacing;
 mod relay;
 mod reputation;
+mod restarts;
 mod return_paths;
 mod routes;
 mod secrets;

@@ -8,12 +8,13 @@ use std::{
     time::Duration,
 };
 
-use ppsw_base::{MessageId, MutexExt as _};
+use ppsw_base::{Clock, MessageId, MutexExt as _};
 use ppsw_mail::{escaped_address, message::OwnMessage};
 use ppsw_policy::{
     AddressForm,
     rate::{Rate, Rates},
 };
+use ppsw_soft_state::cache::{Persistent, Record};
 use tokio::{sync::Notify, time::sleep};
 
 use super::own_mail::OwnMail;
@@ -59,10 +60,34 @@ impl LostBounces {
             while rates.is_over(daily, &key).await {
                 sleep(DAY / 24).await;
             }
-            let bounces = std::mem::take(&mut *self.0.by_address.locked());
+            let bounces = self.0.by_address.locked().clone();
             while let Err(why) = send(&mail, &host_name, &summary(&bounces)).await {
                 tracing::warn!(why, "cannot queue the summary of undeliverable bounces yet");
                 sleep(GATHERING).await;
+            }
+            // They have stayed until now, so that a restart would not have lost them.
+            self.0.by_address.locked().retain(|address, it| bounces.get(address) != Some(&*it));
+        }
+    }
+}
+
+impl Persistent for LostBounces {
+    fn name(&self) -> &'static str {
+        "lost-bounces"
+    }
+
+    fn dump(&self, _: &dyn Clock) -> Vec<Record> {
+        let bounces = self.0.by_address.locked();
+        let records = bounces.iter().map(|(address, (id, why))| (address, format!("{id} {why}")));
+        records.map(|(address, value)| (address.clone().into_bytes(), value.into_bytes())).collect()
+    }
+
+    fn load(&self, records: Vec<Record>, _: &dyn Clock) {
+        for (address, value) in records {
+            if let Some((id, why)) = String::from_utf8_lossy(&value).split_once(' ')
+                && let Ok(id) = id.parse()
+            {
+                self.note(&String::from_utf8_lossy(&address), id, why);
             }
         }
     }
