@@ -3,13 +3,14 @@
 //! The leader of a partition routes each waiting recipient with both configurations, without asking
 //! the DNS. That takes minutes for a very long queue, so it pauses often, and all changes that arrive
 //! meanwhile share the next pass. A new leader cannot know how far the old one has come, so it repeats
-//! the pass for the latest change. The mail that has been tried since then is left alone.
+//! the pass for the latest change. The mail that has been tried since then is left alone. A node that
+//! has just started learns of that change from its grace period.
 
 use std::{
     collections::{BTreeMap, HashSet},
     future::pending,
     pin::pin,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, Weak},
     time::Duration,
 };
 
@@ -111,8 +112,17 @@ async fn pass_after_changes(dispatcher: &Dispatcher, latest: &Mutex<Arc<Change>>
     let context = &dispatcher.context;
     // For each partition, the configuration that the last pass has seen.
     let mut baselines: BTreeMap<PartitionId, Arc<Configuration>> = BTreeMap::new();
+    // This stands for the start of the node, and ends with the first real change.
+    let mut start = Arc::downgrade(&latest.locked());
     loop {
         ticks::pause(POLL).await;
+        if let Some(change) = start.upgrade()
+            && let Some(configuration) = last_replaced(dispatcher)
+        {
+            *change.replaced.locked() = Some(Version { configuration, since: UnixMs(0) });
+            baselines.clear();
+            start = Weak::new();
+        }
         let mut replicas = context.deps.queues.partitions();
         replicas.retain(|replica| replica.leading_term().is_some());
         baselines.retain(|id, _| replicas.iter().any(|replica| replica.id() == *id));
@@ -127,6 +137,15 @@ async fn pass_after_changes(dispatcher: &Dispatcher, latest: &Mutex<Arc<Change>>
             }
         }
     }
+}
+
+/// Returns the configuration before the latest change, if a grace period keeps it and this node has
+/// compiled it.
+fn last_replaced(dispatcher: &Dispatcher) -> Option<Arc<Configuration>> {
+    let routing = dispatcher.context.deps.router.current();
+    let grace = routing.grace().filter(|grace| grace.unknown().next().is_none())?;
+    let (period, _) = grace.baselines().next()?;
+    period.baseline.clone()
 }
 
 /// Makes one pass. Returns false if it must be repeated.
