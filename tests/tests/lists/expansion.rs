@@ -201,26 +201,31 @@ fn long_list_stores_one_body() {
     // While nobody accepts the message, the log stores one copy of the body, and the recipients.
     cluster.kill_sink();
     let live = || cluster.figure(1, "ppsw_log_live_bytes", "").unwrap();
-    // The metric is updated at intervals, and still includes the lists above for a while.
-    let before = wait_for("a log that has nothing to forget", PATIENCE, || {
-        let before = live();
-        std::thread::sleep(Duration::from_secs(5));
-        (before == live()).then_some(before)
+    // The metric is updated at intervals, so it lags behind the queue.
+    let settled = |least: f64| {
+        wait_for("a log that no longer changes", PATIENCE, || {
+            let before = live();
+            std::thread::sleep(Duration::from_secs(5));
+            (before >= least && before == live()).then_some(before)
+        })
+    };
+    let size = SIZES[1];
+    let mut before = settled(0.0);
+    let mut posts = 0;
+    let [small, large] = [1, 14_000].map(|lines| {
+        send(cluster.node(1).smart, &format!("{}@lists.cam.ac.uk", list(size)), "nobody", lines);
+        posts += 1;
+        // A deferral takes more of the log than its member does.
+        wait_for("the deferrals of all members", PATIENCE, || {
+            let deferred = hops::queue(&cluster).into_iter().filter(|it| it.attempts > 0);
+            (deferred.count() == posts * size).then_some(())
+        });
+        let after = settled(before + 1.0);
+        after - std::mem::replace(&mut before, after)
     });
-    let (size, lines) = (SIZES[1], 14_000);
-    send(cluster.node(1).smart, &format!("{}@lists.cam.ac.uk", list(size)), "nobody", lines);
-    wait_for("the members to wait", PATIENCE, || {
-        let list = cluster.ctl_json(&["queue", "list"]);
-        let recipients = |message: &Value| message["recipients"].as_array().map_or(0, Vec::len);
-        let waiting: Vec<usize> = list.as_array()?.iter().map(recipients).collect();
-        println!("{waiting:?}");
-        (waiting == [size + 1]).then_some(())
-    });
-    let grown = wait_for("what the log needs for it", PATIENCE, || {
-        Some(live() - before).filter(|grown| *grown > 900_000.0)
-    });
-    println!("1 MB to {size} members that wait: {grown} bytes of the log, which had {before}");
-    assert!(grown < 4e6, "{grown}");
+    println!("{size} members that wait: {small} bytes of the log, and {large} with 1 MB of text");
+    assert!((0.5e6..1.6e6).contains(&(large - small)), "{small} and {large}");
+    assert!(small < 500.0 * size as f64, "{small}");
 }
 
 /// Number of members and domains of the list whose deliverer is killed.
