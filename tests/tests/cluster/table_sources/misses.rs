@@ -12,6 +12,7 @@ use std::{
 use ppsw_tests::{
     client::{Client, Reply},
     cluster::{Cluster, PATIENCE},
+    hops::queue,
     wait_for,
 };
 
@@ -133,6 +134,12 @@ impl Site {
                 .messages()
                 .any(|it| it.recipients.iter().any(|to| to == recipient))
                 .then_some(())
+        });
+    }
+
+    fn wait_for_deferral(&self, reason: &str) {
+        wait_for(reason, PATIENCE, || {
+            queue(&self.cluster).iter().any(|it| it.last_error.contains(reason)).then_some(())
         });
     }
 
@@ -368,4 +375,31 @@ fn mail_waits_for_the_first_run_and_an_operator_can_order_one() {
         let (_, said) = site.cluster.ctl(&["tables", "get", "canonical", "root@a.example"]);
         assert!(said.contains("ben@a.example"), "{said}");
     }
+}
+
+#[test]
+fn new_key_waits_for_a_usable_manual_route() {
+    let policy = r#"
+        personality "mx" name="mx.a.example"
+        acl "mx" { rcpt { require domains="b.example c.example d.example"; accept } }
+        routers {
+            manualroute "out" route="{table:transport:{domain}}" transport="smtp"
+            fail "unknown" message="No such domain"
+        }
+        transports { smtp "smtp" }"#;
+    let mut site = Site::with_policy(1, policy);
+    let sink = site.cluster.file.sink.smtp;
+    site.set_rows("transport", &format!("b.example {sink}\nc.example host:smtp\n"));
+    site.restart_with(&site.file_source("transport"));
+    site.refresh_all();
+    let route = |address| site.cluster.ctl(&["route", address]).1;
+    assert!(route("ben@c.example").contains("says `:defer:`"), "{}", route("ben@c.example"));
+    assert!(route("ben@d.example").contains("No such domain"), "{}", route("ben@d.example"));
+
+    assert_eq!(site.send(1, SENDER, "ben@c.example").code, 250);
+    site.wait_for_deferral("says `:defer:`");
+    site.set_rows("transport", &format!("b.example {sink}\nc.example {sink}\n"));
+    site.refresh_all();
+    site.cluster.ctl(&["queue", "retry", "--all"]);
+    site.wait_for_mail("ben@c.example");
 }

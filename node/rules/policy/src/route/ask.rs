@@ -274,6 +274,10 @@ impl AddressResolver<'_> {
                     Some(Err(misfit)) => return misfits(&misfit),
                     _ => return declines("a table has no such entry"),
                 };
+                if route.defers() {
+                    let why = format!("4.3.5 the table of router {} says `:defer:`", router.name);
+                    return RouterOutcome::Defer(why);
+                }
                 let hosts = Vec::from_iter(route.open_names.iter().map(|it| (Chosen::Host, it)));
                 if let Some(outcome) = self.guard(router, view, *transport, &hosts) {
                     return outcome;

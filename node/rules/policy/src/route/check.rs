@@ -107,6 +107,12 @@ impl Routes<'_> {
             || uses.iter().any(|(_, usage)| matches!(usage, TableUse::Redirects { .. }))
     }
 
+    /// Whether a `manualroute` router makes its routes from the map at a path.
+    pub(crate) fn has_manual_routes(&self, path: &str) -> bool {
+        let uses = self.routers_using(path.strip_prefix("tables/").unwrap_or(path), NO_DOMAIN);
+        uses.iter().any(|(router, _)| matches!(router.action, Action::Manual { .. }))
+    }
+
     /// Finds errors in the tables whose paths `is_selected` selects.
     pub(crate) fn faults(&self, is_selected: &dyn Fn(&str) -> bool) -> Vec<TableError> {
         let mut paths: Vec<String> = self.definitions.tables.names().map(path_of).collect();
@@ -343,6 +349,9 @@ impl Routes<'_> {
     /// Returns the reason why a route can have no hosts, whatever the DNS answers.
     fn route_fault(&self, router: &Router, route: &ManualRoute) -> Option<String> {
         let Action::Manual { transport, ignore_hosts, .. } = &router.action else { return None };
+        if route.defers() {
+            return None;
+        }
         let dns = FixedDns::default();
         let search = Search {
             definitions: self.definitions,

@@ -3,7 +3,10 @@
 
 use std::{borrow::Cow, net::IpAddr};
 
-use super::notes::{Naming, Source};
+use super::{
+    notes::{Naming, Source},
+    redirect::DEFER,
+};
 use crate::{
     language::{
         filled::Span,
@@ -73,6 +76,11 @@ impl ManualRoute {
 
     pub(super) fn is_blank(&self) -> bool {
         self.text.trim().is_empty()
+    }
+
+    /// Whether a table has supplied [`DEFER`] for the route, or for a part of it.
+    pub(super) fn defers(&self) -> bool {
+        self.words.iter().any(|word| word.text.contains(DEFER))
     }
 
     fn without_words(text: &str) -> Self {

@@ -140,15 +140,18 @@ mod tests {
             redirect "virtual" to="{table:virtual:{local_part}}"
             aliases "postfix" tables="postfix"
             redirect "copies" to="{table:copies:{local_part}}, archive@x.example"
-        }"#;
+            manualroute "routes" route="{table:routes:{domain}}" transport="smtp"
+        }
+        transports { smtp "smtp" }"#;
 
-    const ACTIVE: [(&str, &str); 9] = [
+    const ACTIVE: [(&str, &str); 10] = [
         (POLICY, RULES),
         ("tables/virtual", "kept old@x.example\ngone old@x.example\n"),
         ("tables/access", "kept REJECT\ngone REJECT\n"),
         ("lists/staff/members", "gone@x.example\n"),
         ("users/passwd", "carl $6$a$b\n"),
         ("tables/postfix", ""),
+        ("tables/routes", "kept old.example\n"),
         ("tables/copies", "kept old@x.example\n"),
         ("tables/plain", "kept old\n"),
         ("tables/large", "a\nb\nc\nd\ne\n"),
@@ -239,6 +242,13 @@ mod tests {
     fn key_keeps_its_recipients_where_it_cannot_defer() {
         let loaded = load("copies", "", b"kept a@@x\nnew b@x\n");
         assert_eq!(loaded, Ok(("kept=old@x.example new=b@x".to_owned(), 1)));
+    }
+
+    #[test]
+    fn new_key_with_a_bad_route_defers_its_mail() {
+        let output = b"kept host:smtp\nnew host:smtp\ngood host:26\ntwice one\ntwice two\n";
+        let expected = "good=host:26 kept=old.example new=:defer: twice=one";
+        assert_eq!(load("routes", "", output), Ok((expected.to_owned(), 3)));
     }
 
     #[test]

@@ -86,7 +86,7 @@ impl ProblemKind {
             Self::BadRows => Wording {
                 subject: "has bad rows",
                 finding: "Some rows of its last output cannot be used",
-                consequence: "The rest of the table is up to date. Mail for an alias without a usable address is deferred, and any other key without a usable value keeps its last one. If it has none, a transport table defers its mail, and other tables leave it out.",
+                consequence: "The rest of the table is up to date. Mail for an alias without a usable address is deferred, and any other key without a usable value keeps its last one. If it has none, a table of routes defers its mail, and other tables leave it out.",
             },
         }
     }

@@ -44,8 +44,18 @@ impl Configuration {
     /// compute the table's name from the address, so this needs a `key` as an example.
     #[must_use]
     pub fn has_recipients(&self, path: &str, key: &str) -> bool {
+        self.with_sample(path, key).is_some_and(|it| it.routes().has_recipients(path))
+    }
+
+    /// Like [`Self::has_recipients`], for the routes of a `manualroute` router.
+    #[must_use]
+    pub fn has_manual_routes(&self, path: &str, key: &str) -> bool {
+        self.with_sample(path, key).is_some_and(|it| it.routes().has_manual_routes(path))
+    }
+
+    fn with_sample(&self, path: &str, key: &str) -> Option<Self> {
         let sample = Parsed::of(path, format!("{key} : value").as_bytes());
-        sample.is_ok_and(|sample| self.with_parsed(sample).routes().has_recipients(path))
+        Some(self.with_parsed(sample.ok()?))
     }
 
     /// Whether the values of a table have the form `TRANSPORT:NEXTHOP`.
@@ -104,17 +114,22 @@ mod tests {
         let policy = r#"routers {
             redirect "exim" to="{table:exim:{local_part}}"
             aliases "postfix" tables="postfix"
-        }"#;
+            manualroute "whole" route="{table:whole:{local_part}}" transport="smtp" pass-on-timeout=#true
+            manualroute "part" route="{table:part:{local_part}}.x.example:26" transport="smtp"
+        }
+        transports { smtp "smtp" }"#;
         let files = [
             ("policy.kdl", policy),
             ("tables/exim", "a :defer:\n"),
             ("tables/postfix", "b@x.example :defer:\n"),
+            ("tables/whole", "c :defer:\n"),
+            ("tables/part", "d :defer:\n"),
         ];
         let files = files.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec())).into();
         assert_eq!(crate::configuration::check::review::faults_of(&files), []);
         let configuration = Configuration::from_files(&files).unwrap();
         let context = MessageContext::default();
-        for address in ["a@x.example", "b@x.example"] {
+        for address in ["a@x.example", "b@x.example", "c@x.example", "d@x.example"] {
             let found =
                 route(configuration.routes(), &FixedDns::default(), &context, address).await;
             assert!(matches!(found[0].result, RouteResult::Defer(_)), "{found:?}");
