@@ -6,7 +6,7 @@ use ppsw_sys::command::{CommandError, OUTPUT_BYTES_MAX};
 
 use super::skipped::Skipped;
 
-/// Why a table was left unchanged.
+/// Why a table has not become what its source has printed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum UpdateError {
     #[error(transparent)]
@@ -19,6 +19,12 @@ pub(super) enum UpdateError {
         skipped_as_cause(.skipped)
     )]
     NeedsForce { reasons: String, table: String, skipped: Skipped },
+    /// The table has all other changes, unless it has never been loaded.
+    #[error(
+        "its new keys are left out until the source of {routes} succeeds, which may have their \
+         routes. To load them all the same, use\nppswctl tables refresh {table} --force"
+    )]
+    RoutesUnknown { routes: String, table: String },
     #[error(transparent)]
     Cluster(#[from] VersionError),
 }

@@ -6,6 +6,7 @@ mod entries;
 mod error;
 mod ldif;
 mod printed;
+mod routes_first;
 mod run;
 mod skipped;
 mod templates;
@@ -66,6 +67,8 @@ enum ProblemKind {
     UpdateFailed,
     /// The table was updated without some rows.
     BadRows,
+    /// The table was updated only so far that the doubtful mail waits.
+    MailWaits,
 }
 
 /// The parts of a notification that depend on the problem.
@@ -82,6 +85,11 @@ impl ProblemKind {
                 subject: "cannot be updated",
                 finding: "Its last output cannot be used",
                 consequence: "The table is unchanged.",
+            },
+            Self::MailWaits => Wording {
+                subject: "cannot be updated",
+                finding: "Its last output cannot be used as it is",
+                consequence: "Meanwhile, the mail that depends on this is deferred.",
             },
             Self::BadRows => Wording {
                 subject: "has bad rows",
@@ -157,7 +165,10 @@ impl Sources {
                 Err(error) => {
                     let why = error.to_string();
                     tracing::warn!(table, why, "a table cannot be updated");
-                    (ProblemKind::UpdateFailed, why)
+                    match error {
+                        UpdateError::RoutesUnknown { .. } => (ProblemKind::MailWaits, why),
+                        _ => (ProblemKind::UpdateFailed, why),
+                    }
                 }
             };
 
@@ -193,6 +204,7 @@ impl Sources {
     async fn update(
         &self,
         source: &TableSourceConfig,
+        runs: &SourceRuns,
         output: Printed,
         is_forced: bool,
     ) -> Result<(Skipped, ActivationOutcome), UpdateError> {
@@ -203,6 +215,24 @@ impl Sources {
         })
         .await?;
 
+        self.load_routes_for(source, runs, &text, is_forced).await?;
+        match self.replace(source, text, force).await {
+            Ok(outcome) => Ok((skipped, outcome)),
+            Err(VersionError::Refused { lines, forcible: true }) => Err(UpdateError::NeedsForce {
+                reasons: lines.join("\n"),
+                table: source.table.clone(),
+                skipped,
+            }),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn replace(
+        &self,
+        source: &TableSourceConfig,
+        text: String,
+        force: bool,
+    ) -> Result<ActivationOutcome, VersionError> {
         let path = content::path(source);
         let file = NewContent { path, content: Some(text.into()), expected: Expected::Anything };
         let new = NewContents {
@@ -213,15 +243,7 @@ impl Sources {
             source: pb::Source::Edit,
             force,
         };
-        match self.plane.change(new).await {
-            Ok(outcome) => Ok((skipped, outcome)),
-            Err(VersionError::Refused { lines, forcible: true }) => Err(UpdateError::NeedsForce {
-                reasons: lines.join("\n"),
-                table: source.table.clone(),
-                skipped,
-            }),
-            Err(error) => Err(error.into()),
-        }
+        self.plane.change(new).await
     }
 
     /// Sends a description of the problem to the postmaster of this system.
