@@ -444,3 +444,35 @@ fn new_key_waits_for_a_usable_manual_route() {
     site.cluster.ctl(&["queue", "retry", "--all"]);
     site.wait_for_mail("ben@c.example");
 }
+
+#[test]
+fn posts_wait_while_the_only_member_is_mistyped() {
+    let policy = r#"
+        personality "mx" name="mx.a.example"
+        acl "mx" { rcpt { require domains="a.example"; accept } }
+        routers {
+            redirect "lists" domains="a.example" to-lines="lists/{local_part}/members"
+            manualroute "others" route="SINK" transport="smtp"
+        }
+        transports { smtp "smtp" }"#;
+    let mut site = Site::with_policy(1, policy);
+    site.set_rows("members", "old@b.example\n");
+    let source = site.file_source("members");
+    site.restart_with(&source.replace("\"members\"", "\"lists/board/members\""));
+    site.refresh_all();
+
+    site.set_rows("members", "new@@b.example\n");
+    for _ in 0..2 {
+        let (code, said) = site.cluster.ctl(&["tables", "refresh"]);
+        assert!(code == 1 && said.contains("their mail waits"), "{said}");
+    }
+    assert_eq!(site.send(1, SENDER, "board@a.example").code, 250);
+    site.wait_for_deferral("router lists");
+
+    site.set_rows("members", "new@b.example\n");
+    site.refresh_all();
+    site.cluster.ctl(&["queue", "retry", "--all"]);
+    site.wait_for_mail("new@b.example");
+    let mut maildir = site.cluster.maildir();
+    assert!(!maildir.messages().any(|it| it.recipients.iter().any(|to| to == "old@b.example")));
+}

@@ -201,7 +201,9 @@ impl Routes<'_> {
             matches!(&router.action, Action::Redirect { to: To::Lines(_), allow_fail: true, .. })
         });
         for (text, line) in self.definitions.tables.numbered_lines(table) {
-            faults.check_addresses(line, text, allow_fail);
+            if text != DEFER || !table.ends_with("/members") {
+                faults.check_addresses(line, text, allow_fail);
+            }
         }
     }
 

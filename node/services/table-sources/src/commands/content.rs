@@ -2,11 +2,15 @@
 
 use ppsw_config::TableSourceConfig;
 use ppsw_control::versions::removes_much;
-use ppsw_policy::{Configuration, tables::line};
+use ppsw_policy::{
+    Configuration,
+    route::redirect::DEFER,
+    tables::line::{self, Kind},
+};
 use ppsw_sys::command::Printed;
 
 use super::{
-    entries::{self, Entry},
+    entries::{self, Entry, SEPARATOR},
     error::OutputError,
     ldif, printed,
     skipped::Skipped,
@@ -56,12 +60,60 @@ pub(super) fn from_output(
     }
     let name = source.table.strip_prefix("tables/").unwrap_or(&source.table);
     let present = configuration.tables().len(name) as u64;
-    // A site may lose its last alias or its last blocked sender, but hardly all of its users.
-    let is_suspect = removes_much(present, present) || (present > 0 && name.starts_with("users/"));
-    if is_suspect && !source.allow_empty && !is_forced {
+    if !may_lose_all(source, name, present) && !is_forced {
         return Err(OutputError::Empty { present, table: name.to_owned() });
     }
     Ok(Content { text, skipped, force: true })
+}
+
+/// Whether a source may withdraw all the `present` entries of the table `name` at once.
+fn may_lose_all(source: &TableSourceConfig, name: &str, present: u64) -> bool {
+    // A site may lose its last alias or its last blocked sender, but hardly all of its users.
+    let is_suspect = removes_much(present, present) || (present > 0 && name.starts_with("users/"));
+    !is_suspect || source.allow_empty
+}
+
+/// Returns a content that makes the mail of a table wait, if `error` may mean that all its
+/// recipients have been removed.
+///
+/// An output without a usable record may be true, or a fault of the query. In the first case the old
+/// recipients must get no mail, and in the second an empty table would bounce it.
+pub(super) fn deferring(
+    source: &TableSourceConfig,
+    configuration: &Configuration,
+    error: &OutputError,
+) -> Option<String> {
+    let path = path(source);
+    let (name, kind) = line::place(&path)?;
+    let tables = configuration.tables();
+    let lacks_attribute =
+        matches!(error, OutputError::MissingAttribute { .. } | OutputError::MissingField { .. });
+    let mut lines = Vec::new();
+    if kind == Kind::List {
+        let is_mistyped = matches!(error, OutputError::NoUsableRows(_));
+        if !name.ends_with("/members") || !(lacks_attribute || is_mistyped) {
+            return None;
+        }
+        // The members stay, so that their posts wait too, instead of being rejected.
+        lines.extend(tables.lines(name)?.iter().filter(|line| *line != DEFER).cloned());
+    } else {
+        // In a map, a row with a bad value has a stand-in, and so is no error.
+        let (sample, ..) = tables.entries(name).next()?;
+        if !lacks_attribute || !configuration.has_recipients(&path, sample) {
+            return None;
+        }
+        lines.extend(tables.entries(name).map(|(key, ..)| [key, DEFER].join(SEPARATOR)));
+    }
+
+    // An awaited table defers mail already, and would count as loaded after any change.
+    let is_loaded = tables.awaited(name).is_none();
+    if lines.is_empty() || !is_loaded || !may_lose_all(source, name, lines.len() as u64) {
+        return None;
+    }
+    if kind == Kind::List {
+        lines.push(DEFER.to_owned());
+    }
+    Some(lines.join("\n") + "\n")
 }
 
 /// Returns the text of the table, and the values that were left out.
@@ -130,6 +182,8 @@ fn patterns(
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use ppsw_policy::{POLICY, tables::Tables};
 
     use super::*;
@@ -144,11 +198,12 @@ mod tests {
         }
         transports { smtp "smtp" }"#;
 
-    const ACTIVE: [(&str, &str); 10] = [
+    const ACTIVE: [(&str, &str); 11] = [
         (POLICY, RULES),
         ("tables/virtual", "kept old@x.example\ngone old@x.example\n"),
         ("tables/access", "kept REJECT\ngone REJECT\n"),
         ("lists/staff/members", "gone@x.example\n"),
+        ("lists/all/members", "a@x\nb@x\nc@x\nd@x\ne@x\n"),
         ("users/passwd", "carl $6$a$b\n"),
         ("tables/postfix", ""),
         ("tables/routes", "kept old.example\n"),
@@ -161,11 +216,16 @@ mod tests {
     const LDIF: &str = "ldif_key = 'uid'\nldif_value = 'mail'";
     const LDIF_ENTRIES: &str = "entries = ['{uid} {mail}']";
 
-    fn content(table: &str, settings: &str, printed: &Printed) -> Result<Content, OutputError> {
+    fn site(table: &str, settings: &str) -> (TableSourceConfig, Arc<Configuration>) {
         let settings = format!("table = '{table}'\ncommand = []\nevery = '1m'\n{settings}");
         let source: TableSourceConfig = toml::from_str(&settings).unwrap();
         let files = ACTIVE.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec()));
-        from_output(&source, printed, &Configuration::from_files(&files.into()).unwrap(), false)
+        (source, Configuration::from_files(&files.into()).unwrap())
+    }
+
+    fn content(table: &str, settings: &str, printed: &Printed) -> Result<Content, OutputError> {
+        let (source, configuration) = site(table, settings);
+        from_output(&source, printed, &configuration, false)
     }
 
     fn stdout(output: &[u8]) -> Printed {
@@ -259,6 +319,33 @@ mod tests {
         assert_eq!(aliases("a: one@x # until=2030-01-31\na: two@x\nb: b@x\n"), deferred);
         let agreeing = aliases("a: one@x # until=2030-01-31\na: two@x # until=2030-01-31 guest\n");
         assert_eq!(agreeing, Ok(("a=one@x, two@x".to_owned(), 0)));
+    }
+
+    #[test]
+    fn recipients_that_may_all_be_gone_get_no_mail() {
+        let members = Some("gone@x.example\n:defer:\n");
+        let aliases = Some("kept : :defer:\ngone : :defer:\n");
+        let without_mail = "dn: a\nuid: kept\n";
+        for (table, settings, output, expected) in [
+            ("lists/staff/members", "", "new@@x\n", members),
+            ("lists/staff/members", "ldif_key = 'mail'", without_mail, members),
+            ("virtual", LDIF, without_mail, aliases),
+            ("virtual", LDIF_ENTRIES, without_mail, aliases),
+            // These outputs do not say that anybody has been removed.
+            ("lists/staff/members", "ldif_key = 'mail'", "ldap_bind: no server\n", None),
+            ("virtual", "", "Error: cannot connect (timeout)\n", None),
+            // Not even an empty output would empty this list, and the map has no recipients.
+            ("lists/all/members", "", "new@@x\n", None),
+            ("plain", LDIF, without_mail, None),
+        ] {
+            let (source, site) = site(table, settings);
+            let printed = stdout(output.as_bytes());
+            let error = from_output(&source, &printed, &site, false).err().unwrap();
+            let text = deferring(&source, &site, &error);
+            assert_eq!(text.as_deref(), expected, "{table}: {output}");
+            let faults = site.table_faults(&path(&source), text.unwrap_or_default().as_bytes());
+            assert!(faults.is_empty(), "{faults:?}");
+        }
     }
 
     #[test]

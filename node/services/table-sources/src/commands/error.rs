@@ -19,6 +19,9 @@ pub(super) enum UpdateError {
         skipped_as_cause(.skipped)
     )]
     NeedsForce { reasons: String, table: String, skipped: Skipped },
+    /// The table has been changed so that mail for its old recipients waits.
+    #[error("{0}\nIts recipients may have been removed, so their mail waits.")]
+    RecipientsUnknown(OutputError),
     /// The table has all other changes, unless it has never been loaded.
     #[error(
         "its new keys are left out until the source of {routes} succeeds, which may have their \

@@ -35,7 +35,10 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use self::{error::UpdateError, skipped::Skipped};
+use self::{
+    error::{OutputError, UpdateError},
+    skipped::Skipped,
+};
 use crate::domains::{Notification, Writer};
 
 /// Interval between notifications about the same table.
@@ -166,7 +169,9 @@ impl Sources {
                     let why = error.to_string();
                     tracing::warn!(table, why, "a table cannot be updated");
                     match error {
-                        UpdateError::RoutesUnknown { .. } => (ProblemKind::MailWaits, why),
+                        UpdateError::RecipientsUnknown(_) | UpdateError::RoutesUnknown { .. } => {
+                            (ProblemKind::MailWaits, why)
+                        }
                         _ => (ProblemKind::UpdateFailed, why),
                     }
                 }
@@ -210,10 +215,13 @@ impl Sources {
     ) -> Result<(Skipped, ActivationOutcome), UpdateError> {
         let settings = source.clone();
         let configuration = self.configuration.borrow().clone();
-        let content::Content { text, skipped, force } = blocking::run(move || {
+        let read = blocking::run(move || {
             content::from_output(&settings, &output, &configuration, is_forced)
-        })
-        .await?;
+        });
+        let content::Content { text, skipped, force } = match read.await {
+            Ok(content) => content,
+            Err(error) => return Err(self.defer_if_in_doubt(source, error).await),
+        };
 
         self.load_routes_for(source, runs, &text, is_forced).await?;
         match self.replace(source, text, force).await {
@@ -224,6 +232,26 @@ impl Sources {
                 skipped,
             }),
             Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Makes mail wait if an unusable output may have removed its recipients. Returns what to report.
+    async fn defer_if_in_doubt(
+        &self,
+        source: &TableSourceConfig,
+        error: OutputError,
+    ) -> UpdateError {
+        let settings = source.clone();
+        let configuration = self.configuration.borrow().clone();
+        let (text, error) =
+            blocking::run(move || (content::deferring(&settings, &configuration, &error), error))
+                .await;
+        let Some(text) = text else { return error.into() };
+        match self.replace(source, text, false).await {
+            Ok(_) => UpdateError::RecipientsUnknown(error),
+            // The policy also uses the table in a way that does not allow `:defer:`.
+            Err(VersionError::Refused { .. }) => error.into(),
+            Err(failure) => failure.into(),
         }
     }
 

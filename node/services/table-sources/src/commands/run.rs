@@ -134,6 +134,7 @@ fn describe(table: &str, updated: &Updated) -> pb::SourceRun {
             run.may_quote_output = matches!(
                 error,
                 UpdateError::Output(_)
+                    | UpdateError::RecipientsUnknown(_)
                     | UpdateError::NeedsForce { skipped: Skipped { count: 1.., .. }, .. }
                     | UpdateError::Cluster(VersionError::Refused { .. })
             );
