@@ -488,7 +488,7 @@ impl Routing for ConfiguredRouting {
             return rule.clone();
         }
         let domain = AddrSpec::new(address).domain();
-        let is_own_domain = configuration.retries_longer(domain);
+        let is_own_domain = configuration.may_retry_longer(domain);
         if is_own_domain {
             self.rules.for_own_domains.clone()
         } else {

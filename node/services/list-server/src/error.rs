@@ -1,6 +1,7 @@
 //! The temporary failures of the list program.
 
 use ppsw_deliver::content::derived::DeriveError;
+use ppsw_policy::tables::Awaited;
 
 /// Why a list cannot handle a message now. The message is deferred with this text.
 #[derive(Debug, thiserror::Error)]
@@ -11,6 +12,8 @@ pub(crate) enum ListError {
     NoMessageId,
     #[error("held messages need a newer ppswd on every node")]
     HoldUnsupported,
+    #[error(transparent)]
+    Awaited(Awaited),
     /// The content of the message could not be read or processed.
     #[error("{0}")]
     Content(String),

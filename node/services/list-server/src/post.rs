@@ -55,7 +55,14 @@ impl Job<'_> {
     pub(super) async fn post(&mut self) -> Result<RecipientResult, ListError> {
         let settings = Settings::of(self.configuration.tables(), &self.list);
         let sender = &self.message.envelope.sender;
-        let verdict = judge(&self.configuration, &self.list, &settings, sender, &self.received);
+        let judging = || judge(&self.configuration, &self.list, &settings, sender, &self.received);
+        let (verdict, misses) = self.configuration.tables().watch(judging);
+        // The right to post may come from another table than the list's own, as for the staff.
+        if matches!(verdict, PostVerdict::Refuse(_) | PostVerdict::Moderate(_))
+            && let Some(awaited) = misses.unknown()
+        {
+            return Err(ListError::Awaited(awaited));
+        }
         if let Some(answer) = refusal(&verdict) {
             return Ok(answer);
         }

@@ -81,6 +81,12 @@ impl Site {
         fs::rename(new, self.rows(table)).unwrap();
     }
 
+    /// Replaces a table without a source.
+    fn set(&self, table: &str, text: &str) {
+        self.set_rows("set", text);
+        self.cluster.ctl_json(&["tables", "set", table, self.rows("set").to_str().unwrap()]);
+    }
+
     fn runs(&self, table: &str) -> u64 {
         fs::metadata(self.rows(table).with_extension("runs")).map_or(0, |file| file.len())
     }
@@ -475,4 +481,36 @@ fn posts_wait_while_the_only_member_is_mistyped() {
     site.wait_for_mail("new@b.example");
     let mut maildir = site.cluster.maildir();
     assert!(!maildir.messages().any(|it| it.recipients.iter().any(|to| to == "old@b.example")));
+}
+
+#[test]
+fn post_waits_for_the_table_of_the_staff() {
+    let policy = r#"
+        qualify_domain "a.example"
+        lists_domain "a.example"
+        domains "own" { table "domains" }
+        own_domains "+own"
+        personality "mx" name="mx.a.example"
+        acl "mx" { rcpt { require domains="a.example"; accept } }
+        routers {
+            lists "lists" domains="a.example"
+            manualroute "others" route="SINK" transport="smtp"
+        }
+        transports { smtp "smtp" }"#;
+    let mut site = Site::with_policy(1, policy);
+    for (table, text) in [
+        ("members", "ben@b.example"),
+        ("managers", "boss@b.example"),
+        ("settings", "posting: staff"),
+    ] {
+        site.set(&format!("lists/board/{table}"), text);
+    }
+    site.restart_with(&site.file_source("domains"));
+    assert_eq!(site.send(1, SENDER, "board@a.example").code, 250);
+    site.wait_for_deferral("domains has not been loaded");
+
+    site.set_rows("domains", "far.example\n");
+    site.refresh_all();
+    site.cluster.ctl(&["queue", "retry", "--all"]);
+    site.wait_for_mail("ben@b.example");
 }

@@ -70,6 +70,13 @@ impl Configuration {
         misses.unknown().filter(|_| !signing.signs())
     }
 
+    /// Like [`Self::retries_longer`], but also true while an awaited table may have the domain.
+    #[must_use]
+    pub fn may_retry_longer(&self, domain: &str) -> bool {
+        let (is_own, misses) = self.tables().watch(|| self.retries_longer(domain));
+        is_own || misses.unknown().is_some()
+    }
+
     /// Whether it is unknown if `users/passwd` has an entry for the name that somebody has typed.
     /// Their password must then be neither refused, nor passed to a login server.
     #[must_use]

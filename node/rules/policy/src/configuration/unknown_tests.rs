@@ -169,6 +169,44 @@ async fn routers_defer_only_what_depends_on_an_awaited_table() {
 }
 
 #[tokio::test]
+async fn forwarded_mail_waits_for_the_domains_that_decide_about_srs() {
+    let routers = r#"
+        redirect "away" local-parts="away" to="x@b.example"
+        redirect "home" local-parts="home" to="x@pushed.example"
+        manualroute "relay" route="192.0.2.25" transport="smtp""#;
+    let with_srs = "own_domains \"+t\"\nsrs_domain \"a.example\"";
+    for (options, address, is_deferred) in [
+        (with_srs, "away@a.example", true),
+        (with_srs, "home@a.example", false),
+        (with_srs, "x@b.example", false),
+        ("own_domains \"+t\"", "away@a.example", false),
+    ] {
+        let result = routed(&sourced(site("accept", routers, options), "t", true), address).await;
+        assert_eq!(matches!(result, RouteResult::Defer(_)), is_deferred, "{address}: {result}");
+    }
+}
+
+#[test]
+fn awaited_table_does_not_shorten_retries() {
+    let options = r#"
+        retry_own_domains "+t"
+        retry {
+            rule "F,1h,15m" domains="short.example"
+            rule "F,9h,15m" domains="+t"
+            rule "F,2h,15m"
+        }"#;
+    for is_awaited in [true, false] {
+        let site = sourced(site("accept", ROUTERS, options), "t", is_awaited);
+        let hours = |address: &str| {
+            site.retry_rule(address, &<_>::default()).unwrap().expires_after().as_secs() / 3_600
+        };
+        assert_eq!([hours("x@short.example"), hours("x@pushed.example")], [1, 9]);
+        assert_eq!(hours("x@b.example"), if is_awaited { 9 } else { 2 });
+        assert_eq!(site.may_retry_longer("b.example"), is_awaited);
+    }
+}
+
+#[tokio::test]
 async fn own_clients_may_queue_mail_that_waits_for_a_table() {
     let site = sourced(site(r#"accept verify="recipient""#, ROUTERS, ""), "aliases", true);
     for (from, to, expected) in [

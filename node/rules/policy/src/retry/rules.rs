@@ -39,24 +39,44 @@ struct Line {
 
 impl RetryRules {
     /// Returns the retry rule for an address, or `None` if the policy has no `retry` block.
+    ///
+    /// While an awaited table leaves the choice open, this is the rule that keeps mail the longest.
     pub(crate) fn rule(
         &self,
         definitions: &Definitions,
         address: &str,
         error: &DeliveryError,
     ) -> Option<&RetryRule> {
-        let line = self.lines.iter().find(|line| line.matches(definitions, address, error))?;
-        Some(&line.rule)
+        let mut longest: Option<&RetryRule> = None;
+        for line in &self.lines {
+            if !line.is_for(error) {
+                continue;
+            }
+            let (matches, misses) = definitions.tables.watch(|| line.matches(definitions, address));
+            let is_unknown = misses.unknown().is_some();
+            if (matches || is_unknown)
+                && longest.is_none_or(|rule| rule.expires_after() < line.rule.expires_after())
+            {
+                longest = Some(&line.rule);
+            }
+            if matches && !is_unknown {
+                break;
+            }
+        }
+        longest
     }
 }
 
 impl Line {
-    fn matches(&self, definitions: &Definitions, address: &str, error: &DeliveryError) -> bool {
+    fn is_for(&self, error: &DeliveryError) -> bool {
+        self.errors.is_empty() || self.errors.iter().any(|pattern| pattern.matches(error))
+    }
+
+    fn matches(&self, definitions: &Definitions, address: &str) -> bool {
         let domain = Subject::Domain(AddrSpec::new(address).domain());
         let address = Subject::Address(address);
         self.domains.as_ref().is_none_or(|list| definitions.holds(list, domain))
             && self.addresses.as_ref().is_none_or(|list| definitions.holds(list, address))
-            && (self.errors.is_empty() || self.errors.iter().any(|pattern| pattern.matches(error)))
     }
 }
 

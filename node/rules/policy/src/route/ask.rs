@@ -628,6 +628,7 @@ impl AddressResolver<'_> {
 
     /// Checks that a transport can make its changes for an address.
     fn check_changes(&self, transport: &Transport, view: &View<'_>) -> Result<(), Misfit> {
+        self.need_own_domains(view);
         if let Some(changes) = &transport.client.changes {
             self.need_tables_of(changes, view);
         }

@@ -1,7 +1,8 @@
 //! Defers an address whose route depends on a table that its source has not filled yet, and decides
 //! which other misses could turn a failure into a delivery.
 
-use ppsw_mail::message::Status;
+use ppsw_base::SenderKind;
+use ppsw_mail::{AddrSpec, canonical, message::Status};
 
 use super::{
     address::{Address, View},
@@ -11,7 +12,7 @@ use super::{
     router::{Action, Router, Routes},
     target::{RouteResult, TriedRouter},
 };
-use crate::{rewrite::AddressPlace, tables::Misses};
+use crate::{language::list::Subject, rewrite::AddressPlace, tables::Misses};
 
 impl Routes<'_> {
     /// Returns the position of the first router that finds hosts in a table.
@@ -106,6 +107,36 @@ impl AddressResolver<'_> {
             rewrites.header_tables(set).into_iter().for_each(|table| tables.need_whole(table));
             rewrites.apply_set(set, definitions, view.context.sender, AddressPlace::EnvelopeSender);
         }
+    }
+
+    /// Makes the route of forwarded mail depend on `own_domains`, which decides about SRS.
+    pub(super) fn need_own_domains(&self, view: &View<'_>) {
+        let definitions = self.routes.definitions;
+        let tables = &definitions.tables;
+        if !self.expands || !tables.awaits_any() || definitions.options.srs_domain.is_none() {
+            return;
+        }
+        let context = view.context;
+        // One of our own clients may be forwarding the message itself.
+        let may_be_forwarded = view.address.from.is_some()
+            || matches!(context.kind, Some(SenderKind::RelayHost | SenderKind::User));
+        if !may_be_forwarded || context.sender.is_empty() {
+            return;
+        }
+
+        let own_domains = &definitions.option_lists.own_domains;
+        let sender_domain = canonical(AddrSpec::new(context.sender).domain());
+        let mut open = Misses::default();
+        for domain in [&*sender_domain, view.address.domain.as_str()] {
+            let (is_own, misses) =
+                tables.watch(|| definitions.holds(own_domains, Subject::Domain(domain)));
+            // Mail from or to our domains needs no SRS.
+            if is_own && misses.unknown().is_none() {
+                return;
+            }
+            open.add(misses);
+        }
+        open.only_unknown().pass_on();
     }
 
     /// Whether addresses may share the result of a search. Only the first would see its misses.
