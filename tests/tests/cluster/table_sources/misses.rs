@@ -514,3 +514,28 @@ fn post_waits_for_the_table_of_the_staff() {
     site.cluster.ctl(&["queue", "retry", "--all"]);
     site.wait_for_mail("ben@b.example");
 }
+
+#[test]
+fn new_password_works_at_once() {
+    // The password is `secret`.
+    const HASH: &str = "{SSHA}VsaKD7+4jp6oIsGglETLAoDQo7twb/lS";
+    let mut site = Site::with_policy(1, &format!("auth_plaintext_hosts \"127.0.0.0/8\"\n{POLICY}"));
+    site.set_rows("passwd", "anna !\n");
+    site.restart_with(&site.file_source("passwd").replace("\"passwd\"", "\"users/passwd\""));
+    site.refresh_all();
+    let log_in = |user, password| {
+        let mut client = Client::connect(site.cluster.node(1).submission).unwrap();
+        client.ehlo().unwrap();
+        client.auth_plain(user, password).map_err(|error| error.to_string())
+    };
+
+    site.set_rows("passwd", &format!("anna {HASH}\nben {HASH}\n"));
+    assert_eq!(log_in("ben", "secret"), Ok(()));
+    let runs = site.runs("passwd");
+    assert_eq!(log_in("anna", "secret"), Ok(()));
+    assert_eq!(site.runs("passwd"), runs, "a right password needs no run");
+
+    fs::remove_file(site.rows("passwd")).unwrap();
+    let refusal = log_in("ben", "wrong").unwrap_err();
+    assert!(refusal.contains("535"), "{refusal}");
+}

@@ -24,9 +24,13 @@ use ppsw_filter::{
 use ppsw_interface::flow::counts::{Fate, Trouble, Weight, checksum};
 use ppsw_mail::smtp::reply::{self, Reply};
 use ppsw_policy::{
-    Configuration, accounts::ApplicationPassword, passwords::BadHash, tables::line::folded,
+    Configuration,
+    accounts::ApplicationPassword,
+    passwords::{self, BadHash},
+    tables::line::folded,
 };
 use ppsw_proto::control::FlowStep;
+use ppsw_soft_state::refresh::{Inquiry, WAIT_MAX};
 use scram::{Challenged, ClientFirst};
 use zeroize::Zeroizing;
 
@@ -88,6 +92,7 @@ impl Step {
 }
 
 /// User name and password that the client sent.
+#[derive(Clone)]
 pub(super) struct Credentials {
     pub(super) mechanism: &'static str,
     pub(super) user: String,
@@ -127,20 +132,46 @@ pub async fn check_password(
         return Login::Blocked;
     }
     let guess = front.activity.guessing.guess(&user, &password);
-    if !user.is_empty() && user.len() <= USER_BYTES_MAX {
-        let policy = front.rules.current();
-        let login = policy.canonical_login(&user);
-        let credentials = Credentials { mechanism: "PLAIN", user: login, password };
-        match credentials.verify(front, policy, service, (client, None)).await {
-            // The caller goes on with the name as it was typed. If Dovecot ignores domains, a user
-            // could otherwise become their namesake in another domain.
-            Answer::Right(name) if folded(&name) == folded(&user) => return Login::Right,
-            Answer::Right(_) | Answer::Wrong => {}
-            Answer::Unavailable | Answer::UnavailableForUser => return Login::Unavailable,
-        }
+    let count_failure =
+        || front.activity.guessing.failed(client, Some(guess), front.clock.instant());
+    if user.is_empty() || user.len() > USER_BYTES_MAX {
+        count_failure();
+        return Login::Wrong;
     }
-    front.activity.guessing.failed(client, Some(guess), front.clock.instant());
+    let policy = front.rules.current();
+    let login = policy.canonical_login(&user);
+    let credentials = Credentials { mechanism: "PLAIN", user: login, password };
+    let result = credentials.clone().verify_as(&user, front, Arc::clone(&policy), service, client);
+    let result = result.await;
+    if result != Login::Wrong {
+        return result;
+    }
+
+    // This comes before the wait, which a guesser could cut short by hanging up.
+    count_failure();
+    if has_new_password(front, &policy, &credentials.user, client).await {
+        return credentials.verify_as(&user, front, front.rules.current(), service, client).await;
+    }
     Login::Wrong
+}
+
+/// Runs the source of `users/passwd` after a failed login, if it has `refresh_on_miss`. Returns
+/// whether the user now has another password than in `used`.
+///
+/// Every failure waits for the source, or the delay would tell which users exist.
+pub(super) async fn has_new_password(
+    front: &FrontEnd,
+    used: &Configuration,
+    user: &str,
+    client: IpAddr,
+) -> bool {
+    let Some(table) = used.tables().to_refresh(passwords::TABLE) else { return false };
+    let Some(refresher) = front.rules.refresher() else { return false };
+    let mut inquiry = Inquiry::new(format!("login {user:?}"), WAIT_MAX);
+    // If the source fails, the copy decides. Otherwise no wrong password would be refused.
+    let _ = refresher.refresh(&mut inquiry, &[table], Some(client)).await;
+    let current = front.rules.current();
+    current.hash_of_login(user).is_some_and(|hash| Some(hash) != used.hash_of_login(user))
 }
 
 /// Hash for users without a password, so that refusing them takes as long as refusing a wrong
@@ -352,6 +383,24 @@ impl Credentials {
             // A login server may still accept a user who has left the organisation.
             Answer::Right(name) if policy.is_shut_out(name) => Answer::Wrong,
             _ => answer,
+        }
+    }
+
+    /// Like [`Self::verify`] outside SMTP, where the password must belong to the `typed` name.
+    async fn verify_as(
+        self,
+        typed: &str,
+        front: &FrontEnd,
+        policy: Arc<Configuration>,
+        service: &'static str,
+        client: IpAddr,
+    ) -> Login {
+        match self.verify(front, policy, service, (client, None)).await {
+            // The caller goes on with the name as it was typed. If Dovecot ignores domains, a user
+            // could otherwise become their namesake in another domain.
+            Answer::Right(name) if folded(&name) == folded(typed) => Login::Right,
+            Answer::Right(_) | Answer::Wrong => Login::Wrong,
+            Answer::Unavailable | Answer::UnavailableForUser => Login::Unavailable,
         }
     }
 

@@ -6,7 +6,7 @@
 //! AUTH may take several lines. [`Session::auth`] checks that it is allowed, and
 //! [`Session::auth_step`] handles each response until the login is accepted or refused.
 
-use std::{sync::Arc, time::Duration};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use ppsw_base::UnixMs;
@@ -17,7 +17,7 @@ use ppsw_mail::{
     smtp::reply::{self, Reply},
 };
 use ppsw_policy::{
-    Extension, Service, Stage, Transaction,
+    Configuration, Extension, Service, Stage, Transaction,
     transaction::{Dialogue, Driver as _},
 };
 use ppsw_proto::control::refused_proxy::Refusal;
@@ -28,11 +28,15 @@ use crate::{
     auth::{
         Credentials, EXTERNAL, Exchange, Offers, Step,
         guessing::Guess,
+        has_new_password,
         scram::{self, Challenged, ClientFirst},
     },
     client_certificate::Usage,
     client_name::verified_name,
-    front_end::logins::{Login, Proof},
+    front_end::{
+        FrontEnd,
+        logins::{Login, Proof},
+    },
     tls::Acceptor,
     wire::Lost,
 };
@@ -350,6 +354,12 @@ impl Session {
         if is_proof_valid && is_hash_current && !(self.front.is_locked)(&user) {
             return self.accept_login(scram::NAME, user, hash.into()).await;
         }
+        // A proof fits only the hash of its challenge, so the client has to begin again.
+        let (policy, client) = (self.policy(), self.dialogue.connection.client.ip());
+        if Box::pin(has_new_password(&self.front, &policy, &user, client)).await {
+            self.front.activity.guessing.failed(client, None, self.front.clock.instant());
+            return self.defer_login().await;
+        }
         self.refuse_login(scram::NAME, &user, None).await
     }
 
@@ -387,36 +397,32 @@ impl Session {
         self.say(reply, State::Ready).await
     }
 
-    /// Checks a password, first as an application password and then as the user's main one.
-    async fn check_credentials(&mut self, mut credentials: Credentials) -> Result<State, Lost> {
+    /// Accepts or refuses a login with a password.
+    async fn check_credentials(&mut self, credentials: Credentials) -> Result<State, Lost> {
         let mechanism = credentials.mechanism;
         let user = credentials.user.clone();
         let guess = credentials.as_guess(&self.front);
-        let policy = self.policy();
-        // The user may have typed another name of their account than the one in `users/passwd`.
-        if let Some(login) = policy.login_for(&user)
-            && !credentials.is_key_of_application(&policy)
-        {
-            credentials.user = login;
-        }
+        let connection = &self.dialogue.connection;
+        let (client, server) = (connection.client.ip(), connection.server.ip());
+        let front = &*self.front;
 
-        let client = self.dialogue.connection.client.ip();
-        if let Some((account, password)) = credentials.as_application(&self.front, &policy).await
-            && password.validity.allows_client(client, self.front.clock.now().0)
-        {
-            let proof = Proof::Application(Arc::new(password));
-            return self.accept_login(mechanism, account, proof).await;
-        }
-
-        let client_and_server = (client, Some(self.dialogue.connection.server.ip()));
-        match credentials.verify(&self.front, Arc::clone(&policy), "smtp", client_and_server).await
-        {
-            Answer::Right(user) => {
-                let hash = policy.password_hash(&user).map(str::to_owned);
-                self.accept_login(mechanism, user, hash.into()).await
+        // Boxed, so that the future of every session does not grow.
+        let checking = Box::pin(async move {
+            let policy = front.rules.current();
+            let first =
+                prove(front, Arc::clone(&policy), credentials.clone(), client, server).await;
+            let name = &credentials.user;
+            if matches!(first, Proving::Wrong)
+                && has_new_password(front, &policy, name, client).await
+            {
+                return prove(front, front.rules.current(), credentials, client, server).await;
             }
-            Answer::Wrong => self.refuse_login(mechanism, &user, Some(guess)).await,
-            Answer::Unavailable | Answer::UnavailableForUser => self.defer_login().await,
+            first
+        });
+        match checking.await {
+            Proving::Right(name, proof) => self.accept_login(mechanism, name, proof).await,
+            Proving::Wrong => self.refuse_login(mechanism, &user, Some(guess)).await,
+            Proving::Unavailable => self.defer_login().await,
         }
     }
 
@@ -453,5 +459,44 @@ impl Session {
             Reply::new(421, reply::POLICY_LATER, "Too many failed authentications").closing()
         };
         self.say(reply, State::Ready).await
+    }
+}
+
+/// The result of checking a password.
+enum Proving {
+    /// The user is logged in under this name.
+    Right(String, Proof),
+    Wrong,
+    Unavailable,
+}
+
+/// Checks a password, first as an application password and then as the user's main one.
+async fn prove(
+    front: &FrontEnd,
+    policy: Arc<Configuration>,
+    mut credentials: Credentials,
+    client: IpAddr,
+    server: IpAddr,
+) -> Proving {
+    // The user may have typed another name of their account than the one in `users/passwd`.
+    if let Some(login) = policy.login_for(&credentials.user)
+        && !credentials.is_key_of_application(&policy)
+    {
+        credentials.user = login;
+    }
+
+    if let Some((account, password)) = credentials.as_application(front, &policy).await
+        && password.validity.allows_client(client, front.clock.now().0)
+    {
+        return Proving::Right(account, Proof::Application(Arc::new(password)));
+    }
+
+    match credentials.verify(front, Arc::clone(&policy), "smtp", (client, Some(server))).await {
+        Answer::Right(user) => {
+            let hash = policy.password_hash(&user).map(str::to_owned);
+            Proving::Right(user, hash.into())
+        }
+        Answer::Wrong => Proving::Wrong,
+        Answer::Unavailable | Answer::UnavailableForUser => Proving::Unavailable,
     }
 }

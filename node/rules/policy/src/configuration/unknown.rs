@@ -77,6 +77,12 @@ impl Configuration {
         is_own || misses.unknown().is_some()
     }
 
+    /// Returns the hash in `users/passwd` for the name that somebody has typed.
+    #[must_use]
+    pub fn hash_of_login(&self, typed: &str) -> Option<&str> {
+        self.password_hash(self.login_for(typed).as_deref().unwrap_or(typed))
+    }
+
     /// Whether it is unknown if `users/passwd` has an entry for the name that somebody has typed.
     /// Their password must then be neither refused, nor passed to a login server.
     #[must_use]

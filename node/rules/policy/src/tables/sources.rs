@@ -195,6 +195,12 @@ impl Tables {
         self.sources.get().is_some_and(|sources| sources.refreshes_any)
     }
 
+    /// Returns the name by which to ask for a run of a table's source, if it has `refresh_on_miss`.
+    pub fn to_refresh(&self, table: &str) -> Option<Arc<str>> {
+        let source = self.source(table).filter(|source| source.refreshes_on_miss)?;
+        Some(Arc::clone(&source.table))
+    }
+
     /// Returns the reason to wait for a table, if it is awaited.
     pub fn awaited(&self, table: &str) -> Option<Awaited> {
         let source = self.source(table).filter(|source| source.is_awaited)?;
