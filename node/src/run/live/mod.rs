@@ -37,7 +37,7 @@ use ppsw_policy::{
     tables::{Parsed, SharedTable, TableSource, Tables},
 };
 use ppsw_proto::control as pb;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Notify, oneshot, watch};
 
 pub(super) use self::{diff::diff, listeners::Listeners};
 
@@ -58,6 +58,8 @@ struct Shared {
     return_paths: ReturnPaths,
     /// The settings of the commands that fill tables.
     sources: Vec<TableSourceConfig>,
+    /// Signals a switch that has replaced the policy or whole tables, unlike an edit of some entries.
+    replaced: Notify,
 }
 
 /// Weak references to parsed files, by path and content.
@@ -135,6 +137,7 @@ impl Live {
         let mut running = self.lock();
         if !running.is_version {
             running.switch_to(configuration);
+            self.0.replaced.notify_one();
         }
     }
 
@@ -161,13 +164,13 @@ impl Live {
     /// Returns the running configuration as the control plane sees it.
     pub(super) fn compiled(&self) -> Option<Arc<dyn Compiled>> {
         let configuration = self.running()?;
-        Some(Arc::new(Prepared { configuration, live: self.clone() }))
+        Some(Arc::new(Prepared { configuration, live: self.clone(), has_new_files: false }))
     }
 
     /// Compiles the files of a version, so that they can be activated.
     pub(super) async fn compile(&self, files: Files) -> Result<Arc<dyn Compiled>, CompileError> {
         let configuration = self.compile_configuration(files).await?;
-        Ok(Arc::new(Prepared { configuration, live: self.clone() }))
+        Ok(Arc::new(Prepared { configuration, live: self.clone(), has_new_files: true }))
     }
 
     /// Compiles files in a thread of its own, because that would block the event loop.
@@ -294,6 +297,14 @@ fn format_problem(problem: &Problem) -> String {
 struct Prepared {
     configuration: Arc<Configuration>,
     live: Live,
+    /// Whether this was compiled from files, rather than derived from the running configuration.
+    has_new_files: bool,
+}
+
+impl Prepared {
+    fn with(&self, configuration: Arc<Configuration>) -> Arc<dyn Compiled> {
+        Arc::new(Self { configuration, live: self.live.clone(), has_new_files: self.has_new_files })
+    }
 }
 
 /// Returns the configuration behind a handle from [`Live`], ready for routing.
@@ -301,7 +312,7 @@ struct Prepared {
 /// The control plane does not know the type [`Configuration`], so the handle has to be downcast.
 /// The result is `None` only for a handle that this module has not created.
 pub(super) fn configuration_of(compiled: &dyn Compiled) -> Option<Arc<Configuration>> {
-    let Prepared { configuration, live } = (compiled as &dyn Any).downcast_ref()?;
+    let Prepared { configuration, live, .. } = (compiled as &dyn Any).downcast_ref()?;
     configuration.set_return_paths(live.return_paths());
     Some(Arc::clone(configuration))
 }
@@ -325,7 +336,7 @@ impl Compiled for Prepared {
         review: &Review,
     ) -> Result<Arc<dyn Compiled>, CompileError> {
         match self.configuration.with_table(path, content, review) {
-            Ok(configuration) => Ok(Arc::new(Self { configuration, live: self.live.clone() })),
+            Ok(configuration) => Ok(self.with(configuration)),
             Err(errors) => {
                 Err(CompileError::Wrong(errors.iter().map(ToString::to_string).collect()))
             }
@@ -410,7 +421,7 @@ impl Compiled for Prepared {
 
     fn as_baseline(&self) -> Option<Arc<dyn Compiled>> {
         let configuration = self.configuration.as_baseline();
-        Some(Arc::new(Self { configuration, live: self.live.clone() }))
+        Some(self.with(configuration))
     }
 
     fn with_edits_of(
@@ -424,7 +435,7 @@ impl Compiled for Prepared {
         // Only the tables of domains and lists are edited, and their names are their paths.
         let tables: Vec<&str> = paths.iter().map(String::as_str).collect();
         let configuration = self.configuration.with_edits_of(&before, &after, &tables);
-        Some(Arc::new(Self { configuration, live: self.live.clone() }))
+        Some(self.with(configuration))
     }
 
     fn extra_bytes_of(&self, others: &[&dyn Compiled]) -> u64 {
@@ -440,6 +451,9 @@ impl Compiled for Prepared {
 
     fn activate(&self) {
         self.live.activate_version(Arc::clone(&self.configuration));
+        if self.has_new_files {
+            self.live.0.replaced.notify_one();
+        }
     }
 }
 

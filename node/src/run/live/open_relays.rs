@@ -11,7 +11,7 @@ use tokio::{
 
 use super::Live;
 
-/// Tables are edited all day, so each check is followed by a pause that is this many times as long.
+/// Entries are edited all day, so each check is followed by a pause that is this many times as long.
 const PAUSE_FACTOR: u32 = 100;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(600);
@@ -56,11 +56,47 @@ impl Live {
                 tracing::error!("{relay}");
             }
 
-            let pause = started.elapsed() * PAUSE_FACTOR;
-            sleep(pause.clamp(PAUSE_MIN, PAUSE_MAX)).await;
+            self.pause_after_check(started.elapsed()).await;
             if running.changed().await.is_err() {
                 return;
             }
+        }
+    }
+
+    /// Rests after a check. A push or a replaced table ends most of the pause.
+    async fn pause_after_check(&self, duration: Duration) {
+        let replaced = async {
+            // Sources may replace tables every few seconds, which must not occupy a whole processor.
+            sleep(duration.max(PAUSE_MIN)).await;
+            self.0.replaced.notified().await;
+        };
+        tokio::select! {
+            () = sleep((duration * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)) => {}
+            () = replaced => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_base::Review;
+    use ppsw_control::Compiled as _;
+    use ppsw_policy::POLICY;
+
+    use super::{super::Prepared, *};
+
+    #[tokio::test(start_paused = true)]
+    async fn replaced_table_ends_the_pause_but_an_edit_does_not() {
+        let files = [(POLICY.to_owned(), Vec::new())].into();
+        let live = Live::default();
+        for (has_new_files, expected) in [(true, 6), (false, 600)] {
+            let configuration = Configuration::from_files(&files).unwrap();
+            let prepared = Prepared { configuration, live: live.clone(), has_new_files };
+            let edited = prepared.with_table("lists/p/members", b"a@x\n", &Review::Stored);
+            edited.unwrap().activate();
+            let start = Instant::now();
+            live.pause_after_check(Duration::from_secs(6)).await;
+            assert_eq!(start.elapsed().as_secs(), expected);
         }
     }
 }
