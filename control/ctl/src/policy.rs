@@ -1,18 +1,26 @@
 //! Checks and writes policy directories, and prints the warnings of a push.
 
-use std::{collections::BTreeMap, io, path::Path, process::ExitCode};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::Path,
+    process::ExitCode,
+};
 
 use bytes::Bytes;
+use ppsw_control::state::dkim::signs;
+use ppsw_mail::AddrSpec;
 use ppsw_policy::{
     Configuration, Problem, faults_of,
     limits::TABLE_BYTES_MAX,
     passwords,
     tables::{TableError, Tables},
 };
+use ppsw_proto::control::ListDkimRequest;
 use ppsw_sys::files;
 use serde::Serialize;
 
-use crate::{Failure, import::Import};
+use crate::{Failure, address::Admin, import::Import};
 
 /// Reports all errors of a policy and its tables, including those that do not prevent loading but
 /// would make a push fail. The exit code is 1 if there are any.
@@ -130,10 +138,42 @@ async fn print_warnings(configuration: &Configuration) {
 }
 
 /// Prints the warnings of `policy check` about the files of a push. The node reports their errors.
-pub(crate) async fn warn_before_push(files: &BTreeMap<String, Bytes>) {
+pub(crate) async fn warn_before_push(admin: &mut Admin, files: &BTreeMap<String, Bytes>) {
     let files = files.iter().map(|(path, content)| (path.clone(), content.to_vec())).collect();
     let Ok(configuration) = Configuration::from_files(&files) else { return };
     print_warnings(&configuration).await;
+    warn_of_missing_keys(admin, &configuration).await;
+}
+
+/// Warns of each `forward-from` option that has no effect, because its domain cannot be signed for.
+async fn warn_of_missing_keys(admin: &mut Admin, configuration: &Configuration) {
+    let addresses = BTreeSet::from_iter(configuration.forward_from_addresses());
+    if addresses.is_empty() {
+        return;
+    }
+    // If the node cannot be asked, the push itself reports that.
+    let Ok(reply) = admin.list_dkim(ListDkimRequest {}).await else { return };
+    let keys = reply.into_inner().keys;
+    for address in addresses {
+        let domain = AddrSpec::new(address).domain();
+        // The key of a parent domain signs too.
+        let mut of_domain = Vec::from_iter(&keys);
+        of_domain
+            .retain(|key| key.domain == domain || domain.ends_with(&format!(".{}", key.domain)));
+        let remedy = if !configuration.signs_for(domain) {
+            "add it to dkim_domains".to_owned()
+        } else if of_domain.is_empty() {
+            format!("run `ppswctl dkim add {domain}`")
+        } else if !of_domain.into_iter().any(signs) {
+            "publish the record that `ppswctl dkim list` shows".to_owned()
+        } else {
+            continue;
+        };
+        note!(
+            "warning: forward-from={address:?} rewrites nothing, because mail from {domain} cannot \
+             be signed: {remedy}"
+        );
+    }
 }
 
 /// Warns that `--force` has let an open relay through. The operator may have meant it only to allow

@@ -54,7 +54,7 @@ pub(crate) async fn push(admin: &mut Admin, options: Push, as_json: bool) -> Res
     // These only print warnings: about unusable password hashes, and those of `policy check`.
     // Errors are left to the node, which refuses the push.
     crate::policy::warn_of_hashes(&directory.files);
-    crate::policy::warn_before_push(&directory.files).await;
+    crate::policy::warn_before_push(admin, &directory.files).await;
     let files = directory.for_cluster(admin).await?;
     let version = client::NewVersion { files, author, reason, force, allow_open_relay };
     let pushed = client::push(admin, version).await?;

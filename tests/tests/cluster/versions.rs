@@ -412,3 +412,24 @@ fn pull_returns_the_pushed_bytes() {
         cluster.ctl(&push).1.contains("nothing to do").then_some(())
     });
 }
+
+#[test]
+fn push_warns_if_forward_from_has_no_key() {
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
+    let dir = tempfile::tempdir().unwrap();
+    let push = |option: &str| {
+        let policy = format!("transports {{ smtp \"smtp\" {option} }}");
+        fs::write(dir.path().join("policy.kdl"), policy).unwrap();
+        let dir = dir.path().to_str().unwrap();
+        let (code, said) = cluster.ctl(&["policy", "push", dir, "--force", "--reason", "a test"]);
+        assert_eq!(code, 0, "{said}");
+        said
+    };
+    assert!(!push("").contains("forward-from"));
+    let option = "forward-from=\"forwarded@mail.keyless.example\"";
+    let said = push(option);
+    assert!(said.contains("run `ppswctl dkim add mail.keyless.example`"), "{said}");
+    cluster.ctl_json(&["dkim", "add", "keyless.example", "--ed25519"]);
+    let said = push(option);
+    assert!(said.contains("publish the record"), "{said}");
+}

@@ -106,6 +106,12 @@ impl fmt::Display for Signing {
 }
 
 impl Configuration {
+    /// Returns the address of each `forward-from` option, whose domain needs a DKIM key.
+    pub fn forward_from_addresses(&self) -> impl Iterator<Item = &str> {
+        let transports = self.routing.transports.iter();
+        transports.filter_map(|it| it.client.changes.as_ref()?.forward_from.as_deref())
+    }
+
     /// Decides whether the author's domain signs a message. `given_sender` is the envelope sender
     /// that the rules have accepted, before it was rewritten.
     ///
