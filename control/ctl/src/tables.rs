@@ -14,6 +14,8 @@
 //! The commands that change something come first, and all end in [`print_activation`]. Then come
 //! `versions`, `diff`, `export` and `status`, each followed by the structs of its output.
 
+mod discarded;
+
 use std::{fmt, path::PathBuf};
 
 use bytes::Bytes;
@@ -168,13 +170,19 @@ pub(crate) async fn reset(
     as_json: bool,
 ) -> Result<(), Failure> {
     check_name(place)?;
-    let paths = tables.iter().map(|table| (table_path(place, table), None)).collect();
+    let paths = Vec::from_iter(tables.iter().map(|table| table_path(place, table)));
+    let changes = discarded::find(admin, &paths).await;
+    let paths = paths.into_iter().map(|path| (path, None)).collect();
     let reason = reason.unwrap_or_else(|| format!("{place} reset"));
     // A node normally refuses a change that shrinks a table by much. Here that is expected, because
     // the pushed tables may be much smaller than the live ones.
     let force = true;
     let author = String::new();
-    print_activation(client::change(admin, paths, author, reason, force).await?, None, as_json)
+    let outcome = client::change(admin, paths, author, reason, force).await?;
+    if matches!(outcome, ActivationResult::Activated(_)) {
+        discarded::warn(changes);
+    }
+    print_activation(outcome, None, as_json)
 }
 
 fn table_path(place: &str, table: &str) -> String {

@@ -433,3 +433,27 @@ fn push_warns_if_forward_from_has_no_key() {
     let said = push(option);
     assert!(said.contains("publish the record"), "{said}");
 }
+
+#[test]
+fn reset_names_the_edits_since_the_export() {
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
+    let table = "lists/punting/members";
+    let file = cluster.dir().join("members");
+    let exported = cluster.ctl(&["tables", "export", table]).1;
+    let set = |text: &str| {
+        fs::write(&file, text).unwrap();
+        cluster.ctl_json(&["tables", "set", table, file.to_str().unwrap()]);
+        cluster.ctl(&["tables", "diff", "--table", table, "--exit-code"]).0
+    };
+
+    assert_eq!(set(&exported), 0);
+    let (code, said) = cluster.ctl(&["tables", "reset", table]);
+    assert!(code == 0 && !said.contains("discarded"), "{said}");
+
+    assert_eq!(set(&format!("{exported}late@example.org\n")), 6);
+    let (code, said) = cluster.ctl(&["tables", "reset", table]);
+    assert!(
+        code == 0 && said.contains("discarded") && said.contains("+ late@example.org"),
+        "{said}"
+    );
+}
