@@ -132,3 +132,37 @@ fn rename_onto_a_colleague_needs_force_and_can_be_undone() {
         }
     }
 }
+
+#[test]
+#[ignore = "needs curl"]
+fn mail_that_waits_for_a_leaver_is_no_reason_to_roll_back() {
+    let mut office = Office::start(&["kim"], "");
+    // With this option, every change says how to undo it.
+    office.site.edit("grace_period \"1h\"", "");
+    office.push();
+    let dir = office.site.cluster.dir().join("config");
+    let push = ["tables", "push", dir.to_str().unwrap(), "--reason", "a test", "--force"];
+    let active = |office: &Office| {
+        office.site.cluster.ctl_json(&["tables", "versions"])["active"].to_string()
+    };
+    let with_leaver = active(&office);
+    office.suspend();
+    // So many recipients would start a grace period if they counted as rerouted.
+    for number in 0..4 {
+        office.receive(WRITER, KIM, &format!("Number {number}"));
+    }
+    let staff = std::mem::take(&mut office.staff);
+    office.push();
+    office.staff = staff;
+    office.push();
+    office.ctl(&["policy", "confirm"]);
+    let with_newcomer = active(&office);
+
+    office.site.write("tables/unrelated", "key value\n");
+    let said = office.ctl(&push);
+    assert!(said.contains("4 of 4 queued recipients wait") && !said.contains("rollback"), "{said}");
+    for version in [with_newcomer, with_leaver] {
+        let said = office.ctl(&["tables", "rollback", &version, "--reason", "a test"]);
+        assert!(!said.contains("tables rollback"), "{version}: {said}");
+    }
+}
