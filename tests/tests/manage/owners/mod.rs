@@ -166,3 +166,19 @@ fn mail_that_waits_for_a_leaver_is_no_reason_to_roll_back() {
         assert!(!said.contains("tables rollback"), "{version}: {said}");
     }
 }
+
+#[test]
+#[ignore = "needs curl"]
+fn removal_separates_two_people_whom_one_push_has_joined() {
+    let mut office = Office::start(&["kim"], "");
+    office.suspend();
+    let waiting = office.receive(WRITER, KIM, "For the first Kim");
+    // To ppswitch, this looks like a new password.
+    office.passwords.insert("kim", Some("{SSHA}AAAAD7+4jp6oIsGglETLAoDQo7twb/lS"));
+    office.push();
+    office.ctl(&["user", "remove", "kim"]);
+    office.resume();
+    wait_for("a deferral", PATIENCE, || {
+        office.ctl(&["queue", "show", &waiting]).contains("passed to another person").then_some(())
+    });
+}
