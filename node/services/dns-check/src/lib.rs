@@ -117,11 +117,19 @@ impl DnsChecks for DnsChecker {
         // Reverse DNS and block lists are checked for each source address, not for each domain.
         let dns = &*self.dns;
         let mut source_checks = Vec::new();
-        for source in site.sources.iter().chain(&site.private_sources) {
+        for source in site.sources.iter().chain(site.unknown_direct_sources()) {
             let name = requested_domain.as_deref().unwrap_or(&source.helo_name);
-            source_checks.push(run_check(name, "ptr", sources::ptr(dns, &site, source)).boxed());
+            if !site.has_provider {
+                source_checks
+                    .push(run_check(name, "ptr", sources::ptr(dns, &site, source)).boxed());
+            }
             source_checks
                 .push(run_check(name, "dnsbl", sources::dnsbl(dns, &site, source)).boxed());
+        }
+        for host in &site.relay_names {
+            let name = requested_domain.as_deref().unwrap_or(host);
+            source_checks
+                .push(run_check(name, "address", receiving::relay(dns, &site, host)).boxed());
         }
         findings.extend(join_all(source_checks).await.concat());
 

@@ -83,6 +83,39 @@ pub(super) async fn mx(dns: &Resolver, site: &Site, domain: &str) -> Checked {
     Ok(findings)
 }
 
+/// Checks that clients can find a relay, which no MX record names. Problems are only
+/// warnings, because they may use another resolver than the nodes.
+pub(super) async fn relay(dns: &dyn Dns, site: &Site, name: &str) -> Checked {
+    let addresses = match or_empty(dns.addresses(name).await) {
+        Ok(addresses) => addresses,
+        Err(error) => {
+            let text = format!("The address of {name} could not be checked: {error}.");
+            return Ok(vec![Finding::warning(text)]);
+        }
+    };
+    if addresses.is_empty() {
+        let text = format!("{name} has no address, so clients cannot find the relay by its name.");
+        return Ok(vec![Finding::warning(text).fix(zone::relay(site, name))]);
+    }
+    let listed = Vec::from_iter(addresses.iter().map(IpAddr::to_string)).join(", ");
+    let own = site.relay_addresses();
+    if addresses.iter().any(|ip| own.contains(ip) || site.has_address(*ip)) {
+        return Ok(vec![Finding::ok(format!("{name} leads to {listed}."))]);
+    }
+    let text = if addresses.iter().all(IpAddr::is_loopback) {
+        format!(
+            "The resolver answers {listed} for {name}, probably from /etc/hosts, so the published \
+             address was not checked."
+        )
+    } else {
+        format!(
+            "{name} leads to {listed}, which is not a node. If a load balancer has that address, \
+             say so with `ppswctl balancer set`."
+        )
+    };
+    Ok(vec![Finding::warning(text).fix(zone::relay(site, name))])
+}
+
 /// Checks that the target of an MX record is a host name with addresses of its own.
 async fn invalid_host_error(
     dns: &Resolver,

@@ -29,9 +29,14 @@ const IMPOSSIBLE_SENDER: IpAddr = IpAddr::V4(Ipv4Addr::new(240, 0, 0, 1));
 /// Checks that a domain has one valid SPF record, which allows all nodes but not everybody.
 pub(super) async fn spf(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
     let mut findings = spf_problems(dns, site, domain).await?;
-    findings.extend(site.private_sources.iter().map(private_source_warning));
+    findings.extend(site.unknown_direct_sources().iter().map(private_source_warning));
     if findings.is_empty() {
-        findings.push(if site.sources.is_empty() {
+        findings.push(if site.has_provider {
+            Finding::ok(
+                "The SPF record is valid. All mail leaves through the hosts that your policy \
+                 names, and it was not checked whether the record allows those.",
+            )
+        } else if site.sources.is_empty() {
             Finding::warning("No node knows its source address. Add a [[source]] to ppswd.toml.")
         } else {
             site.ok_if_all_nodes_answered("The SPF record allows all addresses of the nodes.")
@@ -61,7 +66,7 @@ async fn spf_problems(dns: &dyn Dns, site: &Site, domain: &str) -> Checked {
     // A suggested record keeps the published terms, so that the domain's other senders still pass.
     let terms = Vec::from_iter(records.iter().flat_map(|record| record.split_whitespace().skip(1)));
     if records.len() > 1 {
-        let all_sources = Vec::from_iter(&site.sources);
+        let all_sources = Vec::from_iter(site.direct_sources());
         let text = "There are several SPF records, so none counts. Merge them.";
         return Ok(vec![Finding::error(text).fix(zone::merged_spf(domain, &all_sources, &terms))]);
     }
@@ -95,7 +100,7 @@ async fn spf_stranger_error(
             // `include:`, it would keep that term and repair nothing.
             let has_pass_all = terms.iter().any(|term| matches!(*term, "all" | "+all"));
             Ok(Some(if has_pass_all {
-                finding.fix(zone::merged_spf(domain, &Vec::from_iter(&site.sources), terms))
+                finding.fix(zone::merged_spf(domain, &Vec::from_iter(site.direct_sources()), terms))
             } else {
                 finding
             }))
@@ -122,7 +127,7 @@ async fn spf_source_problems(
 ) -> Checked {
     let lookup = Records(dns);
     let mut unauthorized_sources = Vec::new();
-    for source in &site.sources {
+    for source in site.direct_sources() {
         let query = Query { client: source.address, helo: domain, sender };
         let checked = spf::check(&lookup, query).await;
         match checked.result {

@@ -32,7 +32,9 @@ pub(super) struct Site {
     pub(super) exchangers: BTreeMap<String, BTreeSet<IpAddr>>,
     /// The service addresses on both sides of NAT. Empty if the cluster has no balancer.
     pub(super) service_addresses: BTreeSet<IpAddr>,
-    /// The names that should lead to the service addresses, if the site receives no mail by MX.
+    /// Whether the policy names every next hop, so that no recipient's server sees a node's address.
+    pub(super) has_provider: bool,
+    /// The names by which clients find the cluster, if the site receives no mail by MX.
     pub(super) relay_names: BTreeSet<String>,
     pub(super) certificates: Vec<NodeCertificate>,
     pub(super) keys: Vec<pb::DkimKey>,
@@ -89,15 +91,17 @@ impl Site {
             main_domain: configuration.options().qualify_domain.clone(),
             hosted_domains: configuration.hosted_domains(),
             exchangers: configuration.mail_exchangers(),
+            has_provider: !configuration.may_send_directly(),
             blocklists: configuration.blocklists(),
             keys,
             ..Self::default()
         };
         if let Some(balancer) = balancer {
             site.add_balancer(balancer);
-            if site.exchangers.is_empty() {
-                site.relay_names = configuration.submission_names();
-            }
+        }
+        if site.exchangers.is_empty() {
+            site.relay_names = configuration.submission_names();
+            site.relay_names.retain(|name| name.contains('.'));
         }
         site.add_nodes(nodes);
         site
@@ -183,6 +187,24 @@ impl Site {
         } else {
             self.sources.push(source);
         }
+    }
+
+    /// Returns the public sources that the servers of recipients see, which need SPF and PTR records.
+    pub(super) fn direct_sources(&self) -> &[Source] {
+        if self.has_provider { &[] } else { &self.sources }
+    }
+
+    /// Returns the sources that the servers of recipients see under an unknown address.
+    pub(super) fn unknown_direct_sources(&self) -> &[Source] {
+        if self.has_provider { &[] } else { &self.private_sources }
+    }
+
+    /// Returns the addresses at which clients reach a relay. They may be private, as its clients are.
+    pub(super) fn relay_addresses(&self) -> BTreeSet<IpAddr> {
+        if self.service_addresses.is_empty() {
+            return self.listeners.values().flatten().copied().collect();
+        }
+        self.service_addresses.clone()
     }
 
     /// Reports a good result about all nodes, which is only a warning if some have not answered.

@@ -309,3 +309,55 @@ fn mx_host_has_the_service_address_and_spf_has_the_nodes() {
         assert!(records.contains(of_mx[0]) && !records.contains(" MX "), "{records}");
     }
 }
+
+#[tokio::test]
+async fn nodes_behind_a_provider_need_no_records_for_sending() {
+    let dns = FixedDns::default().with_text(DOMAIN, "v=spf1 ip4:198.51.100.0/24 -all");
+    let present = PresentRecords::of(&dns, DOMAIN, &[]).await.unwrap();
+    let mut site = site(&[[PUBLIC, PUBLIC, MX], ["172.20.0.6", "172.20.0.6", MX]]);
+    let asks_for_records = |site: &Site| {
+        let records = zone::all(site, DOMAIN, &present);
+        ["ip4:203.0.113.25", " PTR ", "public_address"].map(|text| records.contains(text))
+    };
+    assert_eq!(asks_for_records(&site), [true; 3]);
+
+    site.has_provider = true;
+    assert_eq!(asks_for_records(&site), [false; 3]);
+    expect(sending::spf(&dns, &site, DOMAIN).await, State::Ok, "was not checked whether");
+    expect(sending::spf(&FixedDns::default(), &site, DOMAIN).await, State::Error, "no SPF record");
+}
+
+#[tokio::test]
+async fn name_of_a_relay_is_printed_and_checked() {
+    let name = "relay.college.example";
+    for (address, prefix) in [(PUBLIC, "\n"), ("172.20.0.5", "\n; ")] {
+        let mut site = site(&[[address, address, MX]]);
+        site.exchangers.clear();
+        site.relay_names.insert(name.to_owned());
+        let records = zone::all(&site, DOMAIN, &PresentRecords::default());
+        assert!(records.contains(&format!("{prefix}{name}. IN A {address}\n")), "{records}");
+
+        let unknown = FixedDns::default();
+        expect(receiving::relay(&unknown, &site, name).await, State::Warning, "has no address");
+        for (published, state, text) in [
+            (address, State::Ok, "leads to"),
+            ("203.0.113.99", State::Warning, "not a node"),
+            ("127.0.1.1", State::Warning, "/etc/hosts"),
+        ] {
+            let dns = FixedDns::default().with_address(name, ip(published));
+            expect(receiving::relay(&dns, &site, name).await, state, text);
+        }
+    }
+}
+
+#[tokio::test]
+async fn address_of_a_removed_node_is_pointed_out() {
+    let record = "v=spf1 ip4:203.0.113.25 ip4:203.0.113.26 ip4:198.51.100.0/24 -all";
+    let dns = FixedDns::default().with_text(DOMAIN, record);
+    let present = PresentRecords::of(&dns, DOMAIN, &[]).await.unwrap();
+    let [first, second] = [PUBLIC, "203.0.113.26"].map(|address| [address, address, MX]);
+    assert!(!zone::all(&site(&[first, second]), DOMAIN, &present).contains("retired"));
+    let records = zone::all(&site(&[first]), DOMAIN, &present);
+    assert!(records.contains("; No node is known to send from 203.0.113.26. "), "{records}");
+    assert!(records.contains(record), "{records}");
+}

@@ -53,9 +53,10 @@ pub(super) fn all(site: &Site, domain: &str, present: &PresentRecords) -> String
             comment_out(join_lines(site.exchangers.keys().map(|host| tlsa(site, host, host, &[])))),
         ),
         ("These belong in the zones of the host names.", comment_out(other_zones)),
+        ("These belong in your internal DNS.", comment_out(internal_relay_records(site))),
         (
             "Ask the owner of the addresses for these.",
-            comment_out(join_lines(site.sources.iter().map(ptr))),
+            comment_out(join_lines(site.direct_sources().iter().map(ptr))),
         ),
     ];
     let filled = sections.into_iter().filter(|(_, records)| !records.is_empty());
@@ -95,8 +96,8 @@ fn reachable_hosts(site: &Site) -> BTreeSet<(&String, IpAddr)> {
     for (name, addresses) in &site.exchangers {
         hosts.extend(addresses.iter().map(|ip| (name, *ip)));
     }
-    for name in site.relay_names.iter().filter(|name| name.contains('.')) {
-        hosts.extend(site.service_addresses.iter().map(|ip| (name, *ip)));
+    for name in &site.relay_names {
+        hosts.extend(site.relay_addresses().into_iter().map(|ip| (name, ip)));
     }
     for source in site.sources.iter().chain(&site.sources_sharing_address) {
         if source.helo_name.contains('.') {
@@ -126,7 +127,7 @@ fn missing_addresses(site: &Site) -> String {
     for node in &site.unresponsive_nodes {
         notes.push(format!("; Node {node} has not answered: its addresses are missing."));
     }
-    for Source { node, .. } in &site.private_sources {
+    for Source { node, .. } in site.unknown_direct_sources() {
         notes.push(format!(
             "; Node {node} sends from a private address: set public_address in its ppswd.toml."
         ));
@@ -137,6 +138,23 @@ fn missing_addresses(site: &Site) -> String {
         }
     }
     notes.join("\n")
+}
+
+/// Returns the records by which the site's own machines find a relay that has no public address.
+fn internal_relay_records(site: &Site) -> String {
+    if site.relay_addresses().iter().any(|ip| site.is_reachable(*ip)) {
+        return String::new();
+    }
+    join_lines(site.relay_names.iter().map(|name| relay(site, name)))
+}
+
+/// Returns the address records for a name of a relay: its public addresses, or else its private ones.
+pub(super) fn relay(site: &Site, name: &str) -> String {
+    let (public, mut private): (Vec<IpAddr>, Vec<IpAddr>) =
+        site.relay_addresses().into_iter().partition(|ip| site.is_reachable(*ip));
+    private.retain(|ip| !ip.is_loopback());
+    let addresses = if public.is_empty() { private } else { public };
+    join_lines(addresses.into_iter().map(|ip| address(name, ip)))
 }
 
 fn comment_out(text: String) -> String {
@@ -167,15 +185,34 @@ fn migration_warnings(site: &Site, domain: &str, present: &PresentRecords) -> St
 type Section = (&'static str, String);
 
 fn spf_section(site: &Site, domain: &str, present: &PresentRecords) -> Section {
+    if site.has_provider {
+        let advice = "; All mail leaves through the hosts that your policy names. The domain's \
+                      record must allow their servers, as your provider describes.";
+        return ("SPF", advice.to_owned());
+    }
     if present.spf.is_empty() || site.sources.is_empty() {
         return ("SPF. Add any other servers that send for this domain.", spf(site, domain));
     }
     let terms = present.spf.iter().flat_map(|record| record.split_whitespace().skip(1));
-    let record = merged_spf(domain, &Vec::from_iter(&site.sources), &Vec::from_iter(terms));
-    (
-        "SPF. This replaces the present record, and keeps its senders. Take out any nodes that you have retired.",
-        record,
-    )
+    let terms = Vec::from_iter(terms);
+    let record = merged_spf(domain, &Vec::from_iter(&site.sources), &terms);
+    let lines = [other_senders(site, &terms), record];
+    ("SPF. This replaces the present record, and keeps its senders.", join_lines(lines.into_iter()))
+}
+
+/// Returns a comment that names the single addresses in an SPF record from which no node sends. A
+/// removed node cannot be told from another server of the domain, so they stay in the record.
+fn other_senders(site: &Site, terms: &[&str]) -> String {
+    let addresses = terms.iter().filter_map(|term| {
+        let term = term.trim_start_matches('+');
+        term.strip_prefix("ip4:").or_else(|| term.strip_prefix("ip6:"))?.parse::<IpAddr>().ok()
+    });
+    let others = addresses.filter(|ip| site.sources.iter().all(|source| source.address != *ip));
+    let others = Vec::from_iter(others.map(|ip| ip.to_string())).join(", ");
+    if others.is_empty() {
+        return others;
+    }
+    format!("; No node is known to send from {others}. Take out any machine that you have retired.")
 }
 
 fn dmarc_section(domain: &str, present: &PresentRecords) -> Section {
@@ -216,10 +253,10 @@ pub(super) fn address(name: &str, address: IpAddr) -> String {
 /// Returns an SPF record for the nodes. It is left out if no public address is known, because it
 /// would then allow no sender at all.
 pub(super) fn spf(site: &Site, domain: &str) -> String {
-    if site.sources.is_empty() {
+    if site.direct_sources().is_empty() {
         return String::new();
     }
-    merged_spf(domain, &Vec::from_iter(&site.sources), &[])
+    merged_spf(domain, &Vec::from_iter(site.direct_sources()), &[])
 }
 
 /// Returns an SPF record with these sources, and with the terms that the domain has already.

@@ -12,6 +12,7 @@ use crate::{
         rule::{Body, Rule, Step, Verb},
     },
     language::personality::{Personality, Role},
+    route::router::{Action, Router},
 };
 
 impl Configuration {
@@ -58,6 +59,13 @@ impl Configuration {
         exchangers
     }
 
+    /// Whether mail can go straight to the servers of its recipients, which then judge the nodes'
+    /// addresses. Otherwise the policy itself names every next hop, such as a provider.
+    #[must_use]
+    pub fn may_send_directly(&self) -> bool {
+        self.routes().routing.routers.iter().any(may_send_directly)
+    }
+
     /// Returns the DNSBLs that rules hold against the addresses of clients.
     #[must_use]
     pub fn blocklists(&self) -> BTreeSet<String> {
@@ -76,5 +84,47 @@ impl Configuration {
         });
         let address_lists = lists.filter(|list| list.is_of_addresses() && list.weight > 0);
         address_lists.map(|list| list.zone.to_string()).collect()
+    }
+}
+
+/// A route from a table or a placeholder counts as direct, because it may be the recipient's domain.
+fn may_send_directly(router: &Router) -> bool {
+    match &router.action {
+        _ if router.verify_only => false,
+        Action::Dns(_) => true,
+        Action::Manual { route, .. } => route.literal().is_none(),
+        Action::NextHop(hop) => {
+            let tables = [&hop.routes, &hop.sender_relayhosts, &hop.sender_transports];
+            hop.relayhost.as_deref().is_none_or(str::is_empty)
+                || tables.iter().any(|search| search.is_some())
+        }
+        Action::Redirect { .. }
+        | Action::Aliases(_)
+        | Action::Discard
+        | Action::Forwarding
+        | Action::Accept { .. }
+        | Action::Fail { .. } => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mail_may_leave_directly_unless_the_policy_names_every_next_hop() {
+        let provider = r#"manualroute "provider" route="smtp.provider.example" transport="smtp""#;
+        for (routers, expected) in [
+            (provider.to_owned(), false),
+            (r#"nexthop "all" relayhost="[smtp.provider.example]" transport="smtp""#.into(), false),
+            (r#"nexthop "all" transport="smtp""#.into(), true),
+            (r#"manualroute "all" route="{domain}/mx" transport="smtp""#.into(), true),
+            (format!(r#"dnslookup "one" domains="a.example" transport="smtp"; {provider}"#), true),
+        ] {
+            let policy = format!(r#"routers {{ {routers}; }}; transports {{ smtp "smtp"; }}"#);
+            let files = [("policy.kdl".to_owned(), policy.into_bytes())].into();
+            let configuration = Configuration::from_files(&files).unwrap();
+            assert_eq!(configuration.may_send_directly(), expected, "{routers}");
+        }
     }
 }
