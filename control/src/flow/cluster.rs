@@ -12,7 +12,7 @@ use ppsw_base::NodeId;
 use ppsw_proto::control as pb;
 
 use super::facts::{Advice, Facts, Problem};
-use crate::state::{Survival, no_leader, placement::has_majority};
+use crate::state::{Survival, has_name, no_leader, placement::has_majority};
 
 /// A message that was accepted this recently proves that mail is stored, whatever the probes say.
 const ACCEPTED_RECENTLY_MS: u64 = 10_000;
@@ -23,6 +23,10 @@ const MAJORITY_LOST: Advice = Advice {
 };
 const DOWN: Advice = Advice {
     next_step: "Start the node or repair its network, and stop no other node until it is back.",
+    runbook: "PpswNodeDown",
+};
+const REPLACED: Advice = Advice {
+    next_step: "If the newer node has replaced it, run `ppswctl node remove --force` for the old number. Otherwise, start it.",
     runbook: "PpswNodeDown",
 };
 const LEADERLESS: Advice = Advice {
@@ -129,13 +133,26 @@ fn silent_nodes(facts: &Facts<'_>, has_no_spare: bool) -> Vec<Problem> {
             Some(since_ms) => format!("{name} has been down since {}", facts.time(since_ms)),
             None => format!("{name} is down"),
         };
+        let successor = successor(facts, member);
+        if let Some(successor) = successor {
+            text += &format!(", and the newer node {successor} has its name or address");
+        }
         // During an election, nothing is known about the next failure.
         if has_no_spare && facts.status.partitions.iter().all(|group| group.leader != 0) {
             text += ". One more failure would stop it";
         }
-        problems.push(DOWN.warning(text));
+        problems.push(if successor.is_some() { REPLACED } else { DOWN }.warning(text));
     }
     problems
+}
+
+/// Finds a running node that has joined after a silent one, and has its name or its address. That is
+/// how a machine returns when it has lost its data.
+fn successor(facts: &Facts<'_>, silent: &pb::Member) -> Option<NodeId> {
+    let running = facts.members().filter(|(_, node)| node.report.is_some());
+    let mut newer = running.map(|(member, _)| member).filter(|member| member.id > silent.id);
+    let has_address = |it: &pb::Member| !it.control.is_empty() && it.control == silent.control;
+    newer.find(|it| has_name(it, &silent.host_name) || has_address(it)).map(|it| it.id)
 }
 
 /// Explains why no node accepts mail, if none does.

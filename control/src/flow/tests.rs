@@ -387,3 +387,36 @@ fn node_without_a_listener_is_a_problem_only_if_clients_should_reach_it() {
     let outage = "Clients cannot reach any node: ppsw-1 (node 1) has no SMTP listener.";
     cluster.says(Level::Critical, outage);
 }
+
+#[test]
+fn node_that_has_returned_under_a_new_number_is_not_to_be_started() {
+    let mut cluster = Cluster::new();
+    cluster.status.nodes[1].report = None;
+    assert!(cluster.verdict().next_step.starts_with("Start the node"));
+
+    // An older namesake has replaced nothing.
+    let rename = |cluster: &mut Cluster, index: usize| {
+        cluster.status.nodes[index].member.as_mut().unwrap().host_name = "ppsw-2".to_owned();
+    };
+    rename(&mut cluster, 0);
+    assert!(cluster.verdict().next_step.starts_with("Start the node"));
+
+    rename(&mut cluster, 2);
+    let verdict = cluster.verdict();
+    assert!(verdict.sentence.contains("the newer node 3 has its name"), "{verdict:?}");
+    assert!(verdict.next_step.contains("ppswctl node remove"), "{verdict:?}");
+}
+
+#[test]
+fn slow_link_is_in_the_first_line() {
+    let mut cluster = Cluster::new();
+    cluster.status.nodes[0].probe = Some(pb::ProbeReply {
+        stores: true,
+        unreached: vec![3],
+        too_far: [(3, 900)].into(),
+        ..Default::default()
+    });
+    let verdict = cluster.verdict();
+    assert_eq!(verdict.level(), Level::Warning);
+    assert!(verdict.sentence.contains("a round trip of 900 ms to node 3"), "{verdict:?}");
+}
