@@ -19,7 +19,7 @@ use ppsw_control::{
     flow::entrance_notes,
     kept, no_leader,
     report::{Flow, Time, Traffic},
-    state::Survival,
+    state::{Survival, has_name},
     unknown_partitions,
 };
 use ppsw_healing::fitness;
@@ -572,14 +572,14 @@ fn node_table(status: &StatusReply) -> Table {
         if has_sites {
             row.push(member.site);
         }
-        row.extend([member.control, member.http, notes(node, &survival)]);
+        row.extend([member.control, member.http, notes(node, nodes, &survival)]);
         table.add_row(row);
     }
     table
 }
 
 /// Fills the column `notes`: the progress of a removal, the node's role, and any problems.
-fn notes(node: &NodeStatus, survival: &Survival) -> String {
+fn notes(node: &NodeStatus, all: &[NodeStatus], survival: &Survival) -> String {
     let mut notes = Vec::new();
     if node.member.as_ref().is_some_and(|member| member.witness) {
         notes.push("witness".to_owned());
@@ -591,6 +591,12 @@ fn notes(node: &NodeStatus, survival: &Survival) -> String {
             remaining_replicas(&node.groups)
         ));
     }
+    if node.drain.is_some() && node.report.is_none() && node.removal.is_none() {
+        notes.push("drained: after its start, it needs `ppswctl undrain`".to_owned());
+    }
+    if let Some(other) = running_namesake(node, all) {
+        notes.push(format!("node {other} has the same name: change `name` in one ppswd.toml"));
+    }
     if let Some(report) = &node.report {
         notes.extend(
             report.faults.iter().map(|fault| format!("node {} {}", report.node, fault.text)),
@@ -601,6 +607,14 @@ fn notes(node: &NodeStatus, survival: &Survival) -> String {
         notes.extend(reported_problems(report));
     }
     notes.join("; ")
+}
+
+/// Finds another running node with the name of a running one. Only a join can refuse such a name.
+fn running_namesake(node: &NodeStatus, all: &[NodeStatus]) -> Option<u64> {
+    let member = node.member.as_ref().filter(|_| node.report.is_some())?;
+    let running = all.iter().filter(|other| other.report.is_some());
+    let mut others = running.flat_map(|other| &other.member).filter(|it| it.id != member.id);
+    others.find(|other| has_name(other, &member.host_name)).map(|other| other.id)
 }
 
 /// Describes a node's kept logs, readiness, clock, load shedding and certificates.
@@ -719,6 +733,24 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn notes_name_equal_names_and_the_drain_of_a_stopped_node() {
+        let node = |id, host_name: &str, is_running: bool| NodeStatus {
+            member: Some(pb::Member { id, host_name: host_name.to_owned(), ..<_>::default() }),
+            report: is_running.then(pb::NodeReport::default),
+            ..<_>::default()
+        };
+        let drained = NodeStatus { drain: Some(<_>::default()), ..node(4, "b", false) };
+        let nodes = vec![node(1, "a", true), node(2, "A", true), node(3, "b", true), drained];
+        let status = StatusReply { nodes, ..<_>::default() };
+        let survival = Survival::of(&status);
+        let [first, _, third, fourth] =
+            [0, 1, 2, 3].map(|index| notes(&status.nodes[index], &status.nodes, &survival));
+        assert!(first.starts_with("node 2 has the same name"), "{first}");
+        assert_eq!(third, "");
+        assert_eq!(fourth, "drained: after its start, it needs `ppswctl undrain`");
+    }
 
     #[test]
     fn joint_configuration_is_shown() {

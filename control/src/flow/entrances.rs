@@ -146,7 +146,12 @@ fn describe_refusal(refused: &pb::RefusedProxy) -> String {
 /// it. Each text continues a sentence that begins with the node's name.
 #[must_use]
 pub fn entrance_notes(entrance: &pb::EntranceReport) -> Vec<String> {
-    let mut notes = Vec::from_iter(entrance.refused.iter().map(describe_refusal));
+    let mut notes = Vec::new();
+    for refused in &entrance.refused {
+        let is_stranger = !refused.is_balancer && refused.refusal() == Refusal::NoHeaderExpected;
+        let doubt = if is_stranger { " (which matters only if that is your balancer)" } else { "" };
+        notes.push(describe_refusal(refused) + doubt);
+    }
     notes.extend(entrance.obstacles.iter().map(|obstacle| obstacle.text.clone()));
     if entrance.has_no_listener {
         notes.push("has no SMTP listener".to_owned());

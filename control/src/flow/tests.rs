@@ -420,3 +420,13 @@ fn slow_link_is_in_the_first_line() {
     assert_eq!(verdict.level(), Level::Warning);
     assert!(verdict.sentence.contains("a round trip of 900 ms to node 3"), "{verdict:?}");
 }
+
+#[test]
+fn note_about_a_proxy_header_says_if_anybody_could_have_sent_it() {
+    for is_balancer in [false, true] {
+        let refusal = pb::refused_proxy::Refusal::NoHeaderExpected.into();
+        let refused = vec![pb::RefusedProxy { refusal, is_balancer, ..Default::default() }];
+        let notes = entrance_notes(&pb::EntranceReport { refused, ..Default::default() });
+        assert_eq!(notes[0].contains("only if that is your balancer"), !is_balancer, "{notes:?}");
+    }
+}

@@ -12,7 +12,8 @@ use super::{Refusal, State, check_text, value_reply};
 use crate::limits;
 
 /// Whether a member has a name. An empty name is unknown, and so equals no other.
-pub(crate) fn has_name(member: &pb::Member, host_name: &str) -> bool {
+#[must_use]
+pub fn has_name(member: &pb::Member, host_name: &str) -> bool {
     !host_name.is_empty() && canonical(&member.host_name) == canonical(host_name)
 }
 

@@ -57,7 +57,7 @@ use ppsw_proto::control::{self as pb, command::Change};
 use ppsw_spool::group::Reply;
 use prost::Message;
 
-pub(crate) use admission::has_name;
+pub use admission::has_name;
 pub use balancer::{Balancer, BalancerError};
 pub use blob::BlobHash;
 pub(crate) use credentials::MADE_ON_A_NODE;
