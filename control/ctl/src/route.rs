@@ -26,8 +26,8 @@ use ppsw_policy::{
     wire,
 };
 use ppsw_proto::control::{
-    RouteHost, RouteReply, RouteRequest, RouteStop, RouteTarget, RouteTls, TriedRouter,
-    route_target::Fate,
+    RouteChange, RouteHost, RouteReply, RouteRequest, RouteStop, RouteTarget, RouteTls,
+    TriedRouter, route_target::Fate,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -305,7 +305,7 @@ impl fmt::Display for Target<'_> {
         };
         let copy = if self.copy.is_some() { " (a copy)" } else { "" };
         match &self.outcome {
-            Some(TargetResult::Deliver { router, transport, hosts, command }) => {
+            Some(TargetResult::Deliver { router, transport, hosts, command, changes }) => {
                 writeln!(
                     f,
                     "=> {}{copy}: router {router}, transport {transport}{errors_note}",
@@ -317,6 +317,9 @@ impl fmt::Display for Target<'_> {
                 if let Some(command) = command {
                     let words: Vec<String> = command.iter().map(|word| quoted(word)).collect();
                     writeln!(f, "   command {}", words.join(" "))?;
+                }
+                for change in changes {
+                    writeln!(f, "   {change}")?;
                 }
             }
             Some(TargetResult::Defer { reason }) => {
@@ -352,6 +355,8 @@ enum TargetResult<'a> {
         hosts: Vec<Host<'a>>,
         #[serde(skip_serializing_if = "Option::is_none")]
         command: Option<&'a [String]>,
+        #[serde(skip_serializing_if = "Vec::is_empty")]
+        changes: Vec<Change<'a>>,
     },
     Defer {
         reason: &'a str,
@@ -369,9 +374,38 @@ impl<'a> TargetResult<'a> {
                 transport: &to.transport,
                 hosts: to.hosts.iter().map(Host::new).collect(),
                 command: if to.command.is_empty() { None } else { Some(&to.command) },
+                changes: to.changes.iter().map(Change::new).collect(),
             },
             Fate::Defer(reason) => Self::Defer { reason },
             Fate::Fail(reason) => Self::Fail { reason },
+        }
+    }
+}
+
+/// An option by which the transport changes mail. Whether it applies depends on the client and on the
+/// content, which routing does not see.
+#[derive(Serialize)]
+struct Change<'a> {
+    option: &'a str,
+    value: &'a str,
+}
+
+impl<'a> Change<'a> {
+    fn new(change: &'a RouteChange) -> Self {
+        Self { option: &change.option, value: &change.value }
+    }
+}
+
+impl fmt::Display for Change<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { option, value } = self;
+        match *option {
+            "external-tag" => write!(f, "mail from outside gets the tag {value:?}"),
+            "external-banner" => write!(f, "mail from outside gets the banner {value:?}"),
+            "disclaimer" => write!(f, "own mail gets a disclaimer if {value:?} lists its author"),
+            "forward-from" => write!(f, "forwarded mail may be sent as from {value}"),
+            "original-recipient" => write!(f, "all mail gets the field {value}"),
+            _ => write!(f, "{option}={value:?}"),
         }
     }
 }

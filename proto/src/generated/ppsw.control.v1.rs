@@ -5583,6 +5583,17 @@ pub struct RouteDestination {
     /// The program of a pipe, and its arguments.
     #[prost(string, repeated, tag = "4")]
     pub command: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// What the transport adds to the mail to which an option applies.
+    #[prost(message, repeated, tag = "5")]
+    pub changes: ::prost::alloc::vec::Vec<RouteChange>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RouteChange {
+    /// An option of the transport, such as `external-banner`.
+    #[prost(string, tag = "1")]
+    pub option: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RouteHost {
@@ -6417,7 +6428,7 @@ pub struct CheckDnsReply {
 pub struct DnsFinding {
     #[prost(string, tag = "1")]
     pub domain: ::prost::alloc::string::String,
-    /// `mx`, `spf`, `ptr`, `dkim`, `dmarc`, `mta-sts`, `tlsrpt`, `tlsa` or `dnsbl`.
+    /// `mx`, `spf`, `ptr`, `dkim`, `dmarc`, `mta-sts`, `tlsrpt`, `tlsa`, `dnsbl` or `address`.
     #[prost(string, tag = "2")]
     pub check: ::prost::alloc::string::String,
     #[prost(enumeration = "dns_finding::State", tag = "3")]

@@ -258,3 +258,35 @@ acl "b" { deny acl="a"; accept }
     let (code, text) = run(&[]);
     assert!(code == 0 && text.contains("good"), "{text}");
 }
+
+#[test]
+fn route_names_what_the_transport_adds() {
+    let dir = tempfile::tempdir().unwrap();
+    let policy = r#"
+text "outside" plain="This comes from outside."
+routers {
+    manualroute "store" domains="example.edu" route="192.0.2.1" transport="store"
+    manualroute "rest" route="192.0.2.2" transport="smtp"
+}
+transports {
+    lmtp "store" external-banner="outside" external-tag="[EXT]"
+    smtp "smtp"
+}
+"#;
+    fs::write(dir.path().join("policy.kdl"), policy).unwrap();
+    let route = |arguments: &[&str]| {
+        let mut command = Command::new(program("ppswctl"));
+        command.args(["route", "--offline", "--dir"]).arg(dir.path()).args(arguments);
+        let output = command.output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let text = route(&["anna@example.edu"]);
+    assert!(text.contains("mail from outside gets the banner \"outside\""), "{text}");
+    assert!(text.contains("mail from outside gets the tag \"[EXT]\""), "{text}");
+    assert!(!route(&["dora@example.org"]).contains("outside"));
+
+    let report: Value = serde_json::from_str(&route(&["--json", "anna@example.edu"])).unwrap();
+    let banner = serde_json::json!({ "option": "external-banner", "value": "outside" });
+    assert_eq!(report[0]["targets"][0]["changes"][1], banner);
+}

@@ -5,7 +5,7 @@ use ppsw_proto::control::{self as pb, route_target};
 
 use crate::{
     AskedCondition, Decision, Explanation, TriedRule,
-    route::{Destination, RouteResult, Target, TraceStep, TriedRouter},
+    route::{Changes, Destination, RouteResult, Target, TraceStep, TriedRouter},
 };
 
 /// Converts the result of [`crate::route::explain`].
@@ -68,7 +68,20 @@ fn destination(to: Destination) -> pb::RouteDestination {
         transport: to.transport,
         hosts: hosts.collect(),
         command,
+        changes: to.client.changes.as_deref().map_or_else(Vec::new, changes),
     }
+}
+
+fn changes(changes: &Changes) -> Vec<pb::RouteChange> {
+    let options = [
+        ("external-tag", changes.external_tag.clone()),
+        ("external-banner", changes.external_banner.clone()),
+        ("disclaimer", changes.disclaimers.as_ref().map(|search| search.tables.join(" "))),
+        ("forward-from", changes.forward_from.clone()),
+        ("original-recipient", changes.original_recipient.clone()),
+    ];
+    let set = options.into_iter().filter_map(|(option, value)| Some((option.to_owned(), value?)));
+    set.map(|(option, value)| pb::RouteChange { option, value }).collect()
 }
 
 /// Converts the result of [`crate::Configuration::explain`].
