@@ -55,6 +55,7 @@ pub fn item(
         score: hold.spam_score,
         unconfirmed: false,
         omitted_recipients: 0,
+        selected_members: Vec::new(),
         scheduler_state: pb::SchedulerState::Unspecified.into(),
     }
 }

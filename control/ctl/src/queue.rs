@@ -446,7 +446,6 @@ pub(crate) async fn prepare(
     };
 
     let filter = QueueFilter {
-        remembered: None,
         sender: pattern_text(filter.sender),
         recipient: pattern_text(filter.recipient),
         domain: pattern_text(filter.domain),
@@ -454,11 +453,11 @@ pub(crate) async fn prepare(
         client: pattern_text(filter.client),
         state: filter.state,
         cause: filter.cause.map(|cause| cause.to_string()),
-        received_until_ms: None,
         older_than_ms,
         younger_than_ms,
         node,
         ids: filter.ids,
+        ..QueueFilter::default()
     };
 
     // An older node would silently ignore a condition that it does not know.

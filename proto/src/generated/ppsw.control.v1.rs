@@ -2163,6 +2163,9 @@ pub struct StandingRule {
     pub under_way: u32,
     #[prost(uint32, repeated, tag = "53")]
     pub unconfirmed_partitions: ::prost::alloc::vec::Vec<u32>,
+    /// Likewise: the drained nodes that have not answered, so that `under_way` lacks their deliveries.
+    #[prost(uint64, repeated, tag = "54")]
+    pub uncounted_nodes: ::prost::alloc::vec::Vec<u64>,
 }
 /// The grace period after a change.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4297,6 +4300,12 @@ pub struct QueueFilter {
     /// number finds nothing, and does not list its partition as searched. Releases before 0.6.0 ignore it.
     #[prost(fixed64, optional, tag = "13")]
     pub remembered: ::core::option::Option<u64>,
+    /// Only the members that an operator has confirmed, from `QueueItem.selected_members`; empty: any. Releases before 0.7.0 ignore it.
+    #[prost(fixed64, repeated, tag = "14")]
+    pub members: ::prost::alloc::vec::Vec<u64>,
+    /// Like `domain`, but the alias that leads to an address does not count. From feature level 10 on.
+    #[prost(string, optional, tag = "15")]
+    pub final_domain: ::core::option::Option<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueRequest {
@@ -4311,6 +4320,11 @@ pub struct QueueRequest {
     /// Between nodes: only held messages are wanted, without the spam of strangers. Older nodes ignore this.
     #[prost(bool, tag = "52")]
     pub for_review: bool,
+    /// These two from feature level 10 on. A listing begins after this id, and has at most this many messages of each partition; 0: all.
+    #[prost(string, optional, tag = "53")]
+    pub after: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(uint32, tag = "54")]
+    pub limit: u32,
 }
 /// Addresses and their prefixes are in lower case.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4573,6 +4587,9 @@ pub struct QueueItem {
     /// The label that rules have put on it, or empty.
     #[prost(string, tag = "78")]
     pub label: ::prost::alloc::string::String,
+    /// A checksum for each member that the filter selects. Releases before 0.7.0 leave this out.
+    #[prost(fixed64, repeated, tag = "79")]
+    pub selected_members: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueRecipient {
