@@ -99,7 +99,7 @@ pub(super) fn here(
         .map(move |target| tokio::spawn(apply(Arc::clone(&context), target, Arc::clone(&action))))
         .buffered(CONCURRENT_MAX)
         // A panic ends the process, so there are no errors to handle.
-        .filter_map(async |joined| joined.ok())
+        .filter_map(async |joined| joined.ok().flatten())
         .ready_chunks(PAGE_MESSAGES_MAX)
         .map(|items| pb::OperatePage { items, ..pb::OperatePage::default() })
         .chain(stream::once(ready(final_page)))
@@ -152,8 +152,13 @@ fn explain_missing_majority(partition: &Partition) -> Option<String> {
     Some(format!("partition {} has no majority: {}", partition.id(), are_down(&down)))
 }
 
-/// Applies the verb to one message, and counts the deliveries that it came too late for.
-async fn apply(context: Arc<Context>, target: Target, action: Arc<QueueAction>) -> pb::Operated {
+/// Applies the verb to one message, and counts the deliveries that it came too late for. Returns
+/// `None` if nothing is left to retry, as if the message had left before the command began.
+async fn apply(
+    context: Arc<Context>,
+    target: Target,
+    action: Arc<QueueAction>,
+) -> Option<pb::Operated> {
     let Target { partition, message, selected } = target;
     let key = (partition.id(), message.id);
     let outcome = match explain_missing_majority(&partition) {
@@ -161,6 +166,13 @@ async fn apply(context: Arc<Context>, target: Target, action: Arc<QueueAction>) 
         Some(why) => Err(why),
         None => context.parts.deliveries.apply(&partition, message.id, &selected, &action).await,
     };
+    // Other verbs report this, because the mail has escaped the operator.
+    if action.verb == Verb::Retry
+        && outcome.is_err()
+        && partition.get(message.id).is_none_or(|now| now.selected(&selected).next().is_none())
+    {
+        return None;
+    }
 
     // A verb that is meant to stop delivery cannot stop transactions that await the server's reply.
     let stops_delivery = action.verb == Verb::Hold || action.verb.is_about_recipients();
@@ -171,11 +183,11 @@ async fn apply(context: Arc<Context>, target: Target, action: Arc<QueueAction>) 
         let parked = message.selected(&selected).any(|it| it.schedule.is_parked(context.now()));
         under_way = context.parts.deliveries.unanswered(Some(key)).len().max(parked.into());
     }
-    pb::Operated {
+    Some(pb::Operated {
         under_way: u32::try_from(under_way).unwrap_or(u32::MAX),
         id: message.id.to_string(),
         node: context.node,
         recipients: u32::try_from(message.selected(&selected).count()).unwrap_or(u32::MAX),
         refused: outcome.err().unwrap_or_default(),
-    }
+    })
 }

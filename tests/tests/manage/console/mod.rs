@@ -1,5 +1,6 @@
 //! The console and the verdict "Mail is flowing", on real nodes with the starter policy.
 
+mod commands;
 mod flow;
 mod office;
 mod rights;
