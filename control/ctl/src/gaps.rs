@@ -104,6 +104,17 @@ impl Gaps {
         self.silent_nodes.is_empty() && self.reasons.is_empty()
     }
 
+    /// Adds the gaps of another request that is part of the same command.
+    pub(crate) fn include(&mut self, other: Self) {
+        fn add<T: PartialEq>(known: &mut Vec<T>, mut new: Vec<T>) {
+            new.retain(|it| !known.contains(it));
+            known.extend(new);
+        }
+        add(&mut self.silent_nodes, other.silent_nodes);
+        add(&mut self.partitions, other.partitions);
+        add(&mut self.reasons, other.reasons);
+    }
+
     /// Warns on standard error that a change did not reach all messages.
     pub(crate) fn warn(&self) {
         self.warn_of_silent_nodes();

@@ -4,7 +4,7 @@ use std::{fmt, process::ExitCode};
 
 use ppsw_base::units::counted;
 use ppsw_interface::{QueueAction, Verb};
-use ppsw_proto::control::{OperateRequest, Operated};
+use ppsw_proto::control::{OperateRequest, Operated, QueueFilter};
 use serde::Serialize;
 
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
     gaps::{Gaps, LeadersBefore},
     non_empty,
     preview::{self, Plan, Preview},
-    queue, standing,
+    queue, standing, status,
 };
 
 /// Previews an operation, stores it as a standing rule, or applies it, as `selection` asks.
@@ -47,40 +47,52 @@ pub(crate) async fn operate(
         let preview = Preview::new(admin, &leaders_before, filter).await?;
         return Ok(preview.print(plan, as_json));
     }
+    let filter = request.filter.clone().unwrap_or_default();
+    let mut confirmed = None;
     if needs_confirmation {
-        confirm_and_narrow(admin, &mut request, plan, &leaders_before).await?;
+        // Find the errors that the cluster would report before the user is asked.
+        QueueAction::new(&request)?;
+        let preview = Preview::new(admin, &leaders_before, &filter).await?;
+        preview.confirm(plan).await?;
+        confirmed = Some(preview);
     }
 
+    // A standing rule is meant to match later mail too.
     if let Some(duration) = selection.standing {
         standing::add(admin, request, duration, as_json).await?;
         return Ok(ExitCode::SUCCESS);
     }
-    apply(admin, &verb, request, &leaders_before, as_json).await
+    let scope = match confirmed {
+        Some(preview) => Scope::confirmed(admin, preview, &filter).await?,
+        None => Scope { filters: vec![filter], uncounted: Gaps::default(), leaders_before },
+    };
+    apply(admin, &verb, request, scope, as_json).await
 }
 
-/// Shows a preview, and fails if the user declines.
-///
-/// A confirmed command must not affect mail that the preview did not count, so the filter is
-/// narrowed before and after the preview. A standing rule is meant to match later mail too.
-async fn confirm_and_narrow(
-    admin: &mut Admin,
-    request: &mut OperateRequest,
-    plan: Plan<'_>,
-    leaders_before: &LeadersBefore,
-) -> Result<(), Failure> {
-    // Find the errors that the cluster would report before the user is asked.
-    QueueAction::new(request)?;
+/// The mail that an operation is applied to.
+struct Scope {
+    /// Each takes one request.
+    filters: Vec<QueueFilter>,
+    /// The parts of the queue that are left out, because the confirmed count did not cover them.
+    uncounted: Gaps,
+    leaders_before: LeadersBefore,
+}
 
-    let filter = request.filter.get_or_insert_default();
-    if plan.standing.is_none() {
-        preview::limit_to_present_matches(admin, filter).await;
+impl Scope {
+    async fn confirmed(
+        admin: &mut Admin,
+        preview: Preview,
+        filter: &QueueFilter,
+    ) -> Result<Self, Failure> {
+        // A leader that was elected while the user read the question leaves no gap.
+        let status = status::ask(admin).await.map_err(|_| {
+            let text =
+                "nothing was changed, because the node no longer answers: repeat the command";
+            Failure::Unreachable(text.to_owned())
+        })?;
+        let (filters, uncounted) = preview.into_confirmed(filter);
+        Ok(Self { filters, uncounted, leaders_before: LeadersBefore::new(status) })
     }
-    let preview = Preview::new(admin, leaders_before, filter).await?;
-    preview.confirm(plan).await?;
-    if plan.standing.is_none() {
-        preview.exclude_newer(filter);
-    }
-    Ok(())
 }
 
 /// Counts the results of an operation.
@@ -108,32 +120,38 @@ impl Tally {
 async fn apply(
     admin: &mut Admin,
     verb: &Verb,
-    request: OperateRequest,
-    leaders_before: &LeadersBefore,
+    mut request: OperateRequest,
+    Scope { filters, uncounted, leaders_before }: Scope,
     as_json: bool,
 ) -> Result<ExitCode, Failure> {
-    let filter = request.filter.clone().unwrap_or_default();
-    let mut missing = filter.ids;
+    let mut missing = request.filter.take().unwrap_or_default().ids;
+    let node = filters.first().map_or(0, |filter| filter.node);
     let past_participle = verb.past();
 
-    let mut pages = admin.operate(request).await?.into_inner();
     let mut items = Vec::new();
     let mut silent = Vec::new();
     let mut tally = Tally::default();
-    while let Some(page) = pages.message().await? {
-        silent.extend(page.silent);
-        for item in page.items {
-            missing.retain(|id| *id != item.id);
-            tally.add(&item);
-            if as_json {
-                items.push(item);
-            } else {
-                crate::print(&MessageResult::new(&item, past_participle), false);
+    for filter in filters {
+        let request = OperateRequest { filter: Some(filter), ..request.clone() };
+        let mut pages = admin.operate(request).await?.into_inner();
+        while let Some(page) = pages.message().await? {
+            silent.extend(page.silent);
+            for item in page.items {
+                missing.retain(|id| *id != item.id);
+                tally.add(&item);
+                if as_json {
+                    items.push(item);
+                } else {
+                    crate::print(&MessageResult::new(&item, past_participle), false);
+                }
             }
         }
     }
+    silent.sort_unstable();
+    silent.dedup();
 
-    let gaps = leaders_before.gaps(admin, filter.node, &silent).await;
+    let mut gaps = leaders_before.gaps(admin, node, &silent).await;
+    gaps.include(uncounted);
     gaps.warn();
     let Tally { changed, refused, under_way } = tally;
     let report = OperationReport {

@@ -1,27 +1,25 @@
 //! Counts the messages that a command would change, and asks the user to confirm.
 //!
 //! Mail keeps arriving while the user reads the question, and the command must leave that alone.
-//! So the leaders of the queue's partitions remember what matches now
-//! ([`limit_to_present_matches`]), and the filter's ages are shifted by the time that the answer
-//! took ([`Preview::exclude_newer`]).
+//! So the confirmed command names the messages and members that were counted
+//! ([`Preview::into_confirmed`]). It needs no state on the nodes, and finds them under any leader.
 
 use std::{
     collections::HashSet,
     fmt,
-    hash::{BuildHasher as _, RandomState},
     io::{self, IsTerminal, Write as _},
     process::ExitCode,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use ppsw_base::{
-    Clock as _, SystemClock,
-    units::{counted, format_duration, millis},
+    MessageId,
+    units::{counted, format_duration},
 };
 use ppsw_control::listing::members_of;
 use ppsw_interface::{Pattern, Verb};
 use ppsw_mail::AddrSpec;
-use ppsw_proto::control::{BrowseRequest, QueueFilter, QueueItem, QueueRecipient, QueueRequest};
+use ppsw_proto::control::{QueueFilter, QueueItem, QueueRecipient, QueueRequest};
 use serde::Serialize;
 use tokio::task::spawn_blocking;
 
@@ -30,6 +28,9 @@ use crate::{
     address::Admin,
     gaps::{Gaps, LeadersBefore},
 };
+
+/// A request is complete once it names this many members, which take about a megabyte.
+const MEMBERS_PER_REQUEST: usize = 40_000;
 
 /// Whether a user can be asked to confirm.
 pub(crate) fn is_interactive() -> bool {
@@ -55,19 +56,6 @@ pub(crate) async fn ask(text: &str) -> Result<(), Failure> {
     Err(Failure::Refused("nothing was changed: you did not answer `y`".to_owned()))
 }
 
-/// Asks the leaders to remember the recipients that match now, so that the command affects no
-/// others once it is confirmed.
-pub(crate) async fn limit_to_present_matches(admin: &mut Admin, filter: &mut QueueFilter) {
-    // A random number identifies the remembered selection.
-    let remember_as = Some(RandomState::new().hash_one(std::process::id()));
-    let request = BrowseRequest { filter: Some(filter.clone()), remember_as, ..<_>::default() };
-    // A cluster before 0.5.0 lacks this call, and with a very long queue it may time out. The
-    // command then excludes only newer mail.
-    if admin.browse(request).await.is_ok_and(|reply| reply.get_ref().missing.is_empty()) {
-        filter.remembered = remember_as;
-    }
-}
-
 /// The planned change.
 #[derive(Clone, Copy)]
 pub(crate) struct Plan<'a> {
@@ -78,7 +66,8 @@ pub(crate) struct Plan<'a> {
 
 /// The queued messages that a command would change.
 pub(crate) struct Preview {
-    counted_at: Instant,
+    /// The message and the checksum of each counted member. Nodes before 0.7.0 give no checksums.
+    members: Vec<(MessageId, Option<u64>)>,
     messages: u64,
     recipients: u64,
     senders: HashSet<String>,
@@ -98,7 +87,7 @@ impl Preview {
         filter: &QueueFilter,
     ) -> Result<Self, Failure> {
         let mut preview = Self {
-            counted_at: SystemClock.instant(),
+            members: Vec::new(),
             messages: 0,
             recipients: 0,
             senders: HashSet::new(),
@@ -130,6 +119,10 @@ impl Preview {
             .filter(|it| it.selected.unwrap_or_else(|| recipient_filter.matches(it)))
             .count();
         if recipients > 0 {
+            if let Ok(id) = item.id.parse() {
+                self.members.extend(item.selected_members.iter().map(|it| (id, Some(*it))));
+                self.members.extend(item.selected_members.is_empty().then_some((id, None)));
+            }
             self.messages += 1;
             self.recipients += u64::try_from(recipients).unwrap_or(u64::MAX);
             self.senders.insert(item.sender);
@@ -180,16 +173,33 @@ impl Preview {
         ask(&format!("{} ", self.sentence(plan, "will"))).await
     }
 
-    /// Excludes messages that have arrived since the count.
-    pub(crate) fn exclude_newer(&self, filter: &mut QueueFilter) {
-        let elapsed = SystemClock.instant().saturating_duration_since(self.counted_at);
-        let elapsed_ms = millis(elapsed);
-        // A list of ids cannot match newer messages, so it needs no limit on the age.
-        if filter.ids.is_empty() {
-            let older = filter.older_than_ms.unwrap_or(0);
-            filter.older_than_ms = Some(older.saturating_add(elapsed_ms));
-            filter.younger_than_ms = filter.younger_than_ms.map(|ms| ms.saturating_add(elapsed_ms));
+    /// Returns the filters that together select what was counted and still matches, and the parts of
+    /// the queue that were not counted. If nothing was counted, there is no filter.
+    pub(crate) fn into_confirmed(mut self, filter: &QueueFilter) -> (Vec<QueueFilter>, Gaps) {
+        // The ids stand for these conditions, which change with time and with the leaders.
+        let blank = QueueFilter {
+            ids: Vec::new(),
+            node: 0,
+            older_than_ms: None,
+            younger_than_ms: None,
+            ..filter.clone()
+        };
+        // A partition that has moved during the count is listed twice.
+        self.members.sort_unstable();
+        self.members.dedup();
+
+        let mut filters = Vec::new();
+        let mut rest = &self.members[..];
+        while let Some((last, _)) = rest[..rest.len().min(MEMBERS_PER_REQUEST)].last() {
+            // All members of a message go together, so that its sender gets only one bounce.
+            let (part, later) = rest.split_at(rest.partition_point(|(id, _)| id <= last));
+            let ids = part.chunk_by(|one, other| one.0 == other.0).map(|it| it[0].0.to_string());
+            let members: Option<Vec<u64>> = part.iter().map(|(_, checksum)| *checksum).collect();
+            let members = members.unwrap_or_default();
+            filters.push(QueueFilter { ids: ids.collect(), members, ..blank.clone() });
+            rest = later;
         }
+        (filters, self.gaps)
     }
 }
 
@@ -281,7 +291,7 @@ mod tests {
             ..QueueItem::default()
         };
         let mut preview = Preview {
-            counted_at: SystemClock.instant(),
+            members: Vec::new(),
             messages: 0,
             recipients: 0,
             senders: HashSet::new(),
@@ -324,16 +334,19 @@ mod tests {
     }
 
     #[test]
-    fn messages_newer_than_the_count_are_excluded() {
-        let preview = Preview {
-            counted_at: SystemClock.instant().checked_sub(Duration::from_secs(5)).unwrap(),
-            ..preview(&QueueFilter::default())
-        };
-        let mut filter = QueueFilter { younger_than_ms: Some(60_000), ..QueueFilter::default() };
-        preview.exclude_newer(&mut filter);
-        assert!(filter.older_than_ms >= Some(5_000) && filter.younger_than_ms >= Some(65_000));
-        let mut ids = QueueFilter { ids: vec!["x".to_owned()], ..QueueFilter::default() };
-        preview.exclude_newer(&mut ids);
-        assert_eq!(ids.older_than_ms, None);
+    fn confirmed_command_names_what_was_counted_and_never_everything() {
+        let state = Some("held".to_owned());
+        let filter = QueueFilter { state, node: 2, younger_than_ms: Some(9), ..<_>::default() };
+        let confirmed = |members| Preview { members, ..preview(&filter) }.into_confirmed(&filter).0;
+        assert!(confirmed(Vec::new()).is_empty());
+
+        let [list, letter] = [1, 2].map(|second| MessageId { second, counter: 0, node: 1 });
+        let mut members = vec![(letter, None)];
+        members.extend((0..=MEMBERS_PER_REQUEST as u64).map(|checksum| (list, Some(checksum))));
+        let filters = confirmed(members);
+        assert_eq!(filters[0].ids, [list.to_string()]);
+        assert_eq!(filters[0].members.len(), MEMBERS_PER_REQUEST + 1);
+        let ids = vec![letter.to_string()];
+        assert_eq!(filters[1..], [QueueFilter { ids, state: filter.state, ..<_>::default() }]);
     }
 }

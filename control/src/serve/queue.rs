@@ -10,7 +10,10 @@ use std::{cmp::Reverse, collections::BTreeMap, future::ready, sync::Arc, time::D
 
 use futures::{Stream, StreamExt, future::join_all, stream};
 use ppsw_base::{NodeId, PartitionId, UnixMs, units::millis};
-use ppsw_interface::{Locks, filter::Filter};
+use ppsw_interface::{
+    Locks,
+    filter::{Filter, member_checksum},
+};
 use ppsw_mail::{AddrSpec, canonical_user};
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::{Member, MessageState, QueuedMessage, RecipientState};
@@ -175,7 +178,15 @@ pub(crate) async fn pages_here(
             scan(messages).map(move |message| (partition, unconfirmed, message))
         })
         .filter_map(move |(partition, unconfirmed, message)| {
-            let item = || pb::QueueItem { unconfirmed, ..describe(partition, &message, &filter) };
+            let item = || {
+                let selected = filter.members(&message).map(|it| member_checksum(message.id, &it));
+                let selected_members = selected.collect();
+                pb::QueueItem {
+                    unconfirmed,
+                    selected_members,
+                    ..describe(partition, &message, &filter)
+                }
+            };
             ready(filter.matches(&message).then(item))
         });
 

@@ -180,6 +180,7 @@ fn checked_order(
 /// Whether a filter has a condition that makes sense only for mail that is already queued.
 const fn needs_queued_mail(filter: &pb::QueueFilter) -> bool {
     !filter.ids.is_empty()
+        || !filter.members.is_empty()
         || filter.node != 0
         || filter.state.is_some()
         || filter.cause.is_some()

@@ -36,7 +36,7 @@ use client::Client;
 pub use client::network;
 pub use pattern::Pattern;
 pub use pattern::comparable;
-pub use remembered::{Selection, Selections};
+pub use remembered::{Selection, Selections, member_checksum};
 
 /// How much of an invalid condition is quoted in an error.
 const SHOWN_BYTES: usize = 80;
@@ -59,6 +59,8 @@ pub struct Filter {
     /// The recipients that an operator has seen and confirmed. If it is set, no others match, so an
     /// action cannot affect mail that has only begun to match since the operator looked.
     within: Option<Arc<Selection>>,
+    /// Like `within`, if the operator has sent their checksums. If there are none, any member may match.
+    confirmed: BTreeSet<u64>,
     /// Mail of these users counts as held.
     locks: Locks,
     /// The cause `held` also selects the spam that an operator holds.
@@ -123,6 +125,7 @@ impl Filter {
             received_from: time_ago(now, filter.younger_than_ms),
             ids: ids.collect::<Result<_, Status>>()?,
             within: None,
+            confirmed: filter.members.into_iter().collect(),
             locks: Locks::default(),
             takes_held_spam: false,
             now,
@@ -162,6 +165,7 @@ impl Filter {
             && self.received_from.is_none()
             && self.ids.is_empty()
             && self.within.is_none()
+            && self.confirmed.is_empty()
     }
 
     pub const fn names_sender(&self) -> bool {
@@ -291,6 +295,8 @@ impl Filter {
         self.matches_names(&names, &self.lists_of(message, member))
             && (self.state.is_none() || self.matches_state(member.state, is_held()))
             && self.within.as_ref().is_none_or(|selection| selection.has(message.id, member))
+            && (self.confirmed.is_empty()
+                || remembered::is_among(&self.confirmed, message.id, member))
             && self.cause.is_none_or(|wanted| match self.cause(message, member) {
                 Cause::Spam if self.takes_held_spam => member.schedule.is_held,
                 cause => cause == wanted,
@@ -525,6 +531,20 @@ mod tests {
         assert_eq!(selected(|f| f.recipient = some("team@a.test")), [""]);
         assert_eq!(selected(|f| f.domain = some("a.test")), [""]);
         assert!(!filter(|f| (f.state, f.domain) = (some("held"), some("c.test"))).matches(&mail));
+    }
+
+    #[test]
+    fn confirmation_covers_a_member_and_what_it_turns_out_to_lead_to() {
+        let to = [("team@a.test", RecipientState::New), ("bo@a.test", RecipientState::New)];
+        let mut mail = message("s@x", &to, 9_000);
+        let team = member_checksum(mail.id, &mail.members().next().unwrap());
+        let confirmed = filter(|f| f.members = vec![team]);
+        assert_eq!(numbers(&confirmed, &mail), [0]);
+        assert!(!confirmed.matches(&message("s@x", &to, 9_001)), "another message");
+        "u@b.test".clone_into(&mut mail.recipients[0].final_address);
+        assert_eq!(numbers(&confirmed, &mail), [0]);
+        "redirected@a.test".clone_into(&mut mail.recipients[0].recipient.address);
+        assert!(!confirmed.matches(&mail));
     }
 
     #[test]

@@ -1,8 +1,12 @@
 //! Remembers which recipients an operator was shown before confirming an action, so that the action
 //! does not affect mail that has begun to match the filter since.
+//!
+//! `ppswctl` keeps the ids and the [`member_checksum`]s itself, and sends them back, so they outlive
+//! any leader. A form of the console has no room for them, so the leaders keep a [`Selection`] for it.
+//! `ppswctl` 0.6.0 uses those too.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -41,6 +45,18 @@ impl Selection {
 fn key(message: MessageId, member: &Member<'_>, name: &str) -> (MessageId, u32) {
     let of_recipient = crc32c::crc32c(member.entry.recipient.address.as_bytes());
     (message, crc32c::crc32c_append(of_recipient, name.as_bytes()))
+}
+
+/// Identifies a member of a message on any node.
+pub fn member_checksum(message: MessageId, member: &Member<'_>) -> u64 {
+    let (_, of_names) = key(message, member, member.key);
+    u64::from(crc32c::crc32c(&message.pack().to_be_bytes())) << 32 | u64::from(of_names)
+}
+
+/// Like [`Selection::has`], for the results of [`member_checksum`].
+pub(super) fn is_among(checksums: &BTreeSet<u64>, message: MessageId, member: &Member<'_>) -> bool {
+    let has = |key| checksums.contains(&member_checksum(message, &Member { key, ..*member }));
+    has(member.key) || has("")
 }
 
 /// The selections that wait for a confirmation, the oldest first.

@@ -61,7 +61,7 @@ fn queue_letter_and_junk(office: &Office) -> Vec<String> {
 #[test]
 #[ignore = "needs script"]
 fn question_of_ppswctl_covers_only_the_messages_that_it_has_counted() {
-    let office = Office::start(1);
+    let mut office = Office::start(1);
     let junk = queue_letter_and_junk(&office);
     let mut terminal = Command::new("script")
         .args(["-qec", r#""$CTL" --cluster "$FILE" queue drop --state held --reason junk"#])
@@ -81,6 +81,9 @@ fn question_of_ppswctl_covers_only_the_messages_that_it_has_counted() {
 
     office.ctl(&format!("queue release {}", junk[0]));
     office.ctl("queue hold --sender ben@example.edu");
+    office.0.cluster.terminate(1);
+    office.0.cluster.restart(1);
+    office.cluster.wait_ready(1);
     keyboard.write_all(b"y\n").unwrap();
     let mut result = String::new();
     screen.read_to_string(&mut result).unwrap();
