@@ -117,7 +117,7 @@ fn confirmation_reaches_only_the_messages_that_it_has_counted() {
     office.0.cluster.terminate(1);
     office.0.cluster.restart(1);
     office.cluster.wait_ready(1);
-    office.sign_in("olga").post(QUEUE, &confirmation(&page), "Repeat the action");
+    office.sign_in("olga").post(QUEUE, &confirmation(&page), "were counted again");
     assert_eq!(office.queued(), 2);
 }
 

@@ -35,6 +35,10 @@ use crate::{
 /// How long the browser waits for an action. A longer one goes on without it.
 const BROWSER_WAIT_MAX: Duration = Duration::from_secs(15);
 
+const GROWN: &str =
+    "Nothing has been changed, because more messages match now. Check the new number.";
+const FORGOTTEN: &str = "Nothing has been changed, because a part of the queue has changed its leader or the confirmation is too old. The messages were counted again. Check the new number.";
+
 /// An action, and the messages that it is for.
 struct PlannedAction<'a> {
     console: &'a Console,
@@ -79,8 +83,7 @@ pub(crate) async fn ask(
     }
     let mut plan = PlannedAction::read(&console, &query, console.site.cluster.now_ms())?;
     let found = plan.count_and_remember().await?;
-    let has_grown = false;
-    Ok(plan.confirmation(&found, &[], has_grown))
+    Ok(plan.confirmation(&found, &[], None))
 }
 
 /// Carries out a confirmed action, or asks again if the confirmation is no longer sufficient.
@@ -101,14 +104,14 @@ pub(crate) async fn carry_out(
     let user_to_lock = plan.selection.lockable_user().filter(|_| form.has("lock"));
     let needs_reason = plan.action.is_final() || user_to_lock.is_some();
     let problems = Vec::from_iter(check_reason(reason, needs_reason));
-    if plan.action.needs_exact_count() || !problems.is_empty() {
-        // Nodes of 0.5.0 do not remember what they have counted, so more messages may match there
-        // now.
-        let found = plan.count(None).await?;
-        let has_grown = found.messages > confirmed.message_count;
-        if has_grown || !problems.is_empty() {
-            return Ok(plan.confirmation(&found, &problems, has_grown));
-        }
+    let found = plan.count(None).await?;
+    if let Some(found) = plan.count_again_if_forgotten(&found).await? {
+        return Ok(plan.confirmation(&found, &problems, Some(FORGOTTEN)));
+    }
+    // Nodes of 0.5.0 do not remember what they have counted, so more messages may match there now.
+    let has_grown = plan.action.needs_exact_count() && found.messages > confirmed.message_count;
+    if has_grown || !problems.is_empty() {
+        return Ok(plan.confirmation(&found, &problems, has_grown.then_some(GROWN)));
     }
 
     if let Some(user) = user_to_lock.map(str::to_owned) {
@@ -175,6 +178,25 @@ impl<'a> PlannedAction<'a> {
         Ok(found)
     }
 
+    /// Makes a new count if some leader does not know the confirmed one, so that the action would
+    /// skip its messages. `found` is what the leaders have left of the confirmed count.
+    async fn count_again_if_forgotten(
+        &mut self,
+        found: &QueueGroups,
+    ) -> Result<Option<QueueGroups>, HookError> {
+        if found.missing_partitions.is_empty() {
+            return Ok(None);
+        }
+        let confirmed = self.filter.remembered.take();
+        let new = self.count_and_remember().await?;
+        if found.missing_partitions.iter().any(|it| !new.missing_partitions.contains(it)) {
+            return Ok(Some(new));
+        }
+        // Those partitions have no leader, which must not block the action in the others.
+        self.filter.remembered = confirmed;
+        Ok(None)
+    }
+
     /// Counts the matching messages. The nodes remember them under `remember_as`, if it is given.
     async fn count(&self, remember_as: Option<u64>) -> Result<QueueGroups, HookError> {
         let request = BrowseRequest {
@@ -187,13 +209,18 @@ impl<'a> PlannedAction<'a> {
         Ok(groups)
     }
 
-    /// Renders the confirmation. `has_grown` means that more messages match than were confirmed.
-    fn confirmation(&self, found: &QueueGroups, problems: &[Problem], has_grown: bool) -> Response {
+    /// Renders the confirmation. `why_again` says why an earlier one no longer holds.
+    fn confirmation(
+        &self,
+        found: &QueueGroups,
+        problems: &[Problem],
+        why_again: Option<&str>,
+    ) -> Response {
         let Self { selection, action, counted_ms, .. } = *self;
         let remembered = self.filter.remembered;
         confirm::page(
             &self.console.frame(),
-            &Confirmation { selection, action, counted_ms, remembered, found, problems, has_grown },
+            &Confirmation { selection, action, counted_ms, remembered, found, problems, why_again },
         )
     }
 

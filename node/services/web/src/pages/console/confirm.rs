@@ -97,8 +97,8 @@ pub(crate) struct Confirmation<'a> {
     pub(crate) remembered: Option<u64>,
     pub(crate) found: &'a QueueGroups,
     pub(crate) problems: &'a [Problem],
-    /// More messages match than the operator has confirmed.
-    pub(crate) has_grown: bool,
+    /// Why the operator has to confirm the action a second time.
+    pub(crate) why_again: Option<&'a str>,
 }
 
 /// Describes the selection in words that complete the sentence "This covers the mail …".
@@ -122,7 +122,7 @@ pub(crate) fn page(frame: &Frame, view: &Confirmation<'_>) -> Response {
     };
     let body = html! {
         (missing_partitions_warning(found))
-        @if view.has_grown { (warning("Nothing has been changed, because more messages match now. Check the new number.")) }
+        @if let Some(text) = view.why_again { (warning(text)) }
         section {
             h2 { (action.label) " " (found.total()) "?" }
             @if !selection.arguments().is_empty() { p { "This covers the mail " (describe_selection(selection)) "." } }
