@@ -449,6 +449,7 @@ pub(crate) async fn prepare(
         sender: pattern_text(filter.sender),
         recipient: pattern_text(filter.recipient),
         domain: pattern_text(filter.domain),
+        final_domain: pattern_text(filter.final_domain),
         user: pattern_text(filter.user),
         client: pattern_text(filter.client),
         state: filter.state,

@@ -181,6 +181,7 @@ fn checked_order(
 const fn needs_queued_mail(filter: &pb::QueueFilter) -> bool {
     !filter.ids.is_empty()
         || !filter.members.is_empty()
+        || filter.final_domain.is_some()
         || filter.node != 0
         || filter.state.is_some()
         || filter.cause.is_some()

@@ -96,6 +96,9 @@ pub(crate) struct Filter {
     /// Domain of a recipient, or of a final address behind it; `*` matches any characters.
     #[arg(long, value_parser = Pattern::domain)]
     pub(crate) domain: Option<Pattern>,
+    /// Like --domain, but only of final addresses, as `summary` and `groups` count them.
+    #[arg(long, value_name = "DOMAIN", value_parser = Pattern::domain)]
+    pub(crate) final_domain: Option<Pattern>,
     /// Authenticated user, or `<>` for none; `*` matches any characters.
     #[arg(long, value_parser = Pattern::user_or_nobody)]
     pub(crate) user: Option<Pattern>,

@@ -14,7 +14,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use ppsw_base::{
     MessageId, Owner, PartitionId, UnixMs,
-    levels::{CONSOLE_LEVEL, NO_USER_LEVEL, QUEUE_FILTER_LEVEL},
+    levels::{CONSOLE_LEVEL, MEMBERS_LEVEL, NO_USER_LEVEL, QUEUE_FILTER_LEVEL},
 };
 use ppsw_mail::AddrSpec;
 use ppsw_proto::control as pb;
@@ -47,6 +47,8 @@ pub struct Filter {
     sender: Option<Pattern>,
     recipient: Option<Pattern>,
     domain: Option<Pattern>,
+    /// Like `domain`, but the recipient that leads to a member does not count.
+    final_domain: Option<Pattern>,
     user: Option<Pattern>,
     client: Option<Client>,
     state: Option<StateCondition>,
@@ -117,6 +119,7 @@ impl Filter {
             sender: stored_pattern(filter.sender),
             recipient: stored_pattern(filter.recipient),
             domain: stored_pattern(filter.domain),
+            final_domain: stored_pattern(filter.final_domain),
             user: stored_pattern(filter.user),
             client: filter.client.filter(|text| !text.is_empty()).map(|text| Client::new(&text)),
             state,
@@ -194,6 +197,7 @@ impl Filter {
         let mut domains = std::iter::once(&recipients.domain).chain(&recipients.alias_domain);
         self.matches_state(recipients.state, is_held)
             && domains.any(|domain| self.matches_domain(domain))
+            && self.final_domain.as_ref().is_none_or(|pattern| pattern.matches(&recipients.domain))
             && self.cause.is_none_or(|wanted| wanted == cause)
     }
 
@@ -304,11 +308,15 @@ impl Filter {
     }
 
     /// Checks the conditions for the recipient and the domain. `lists` count only for the former,
-    /// so that an order for our own domain spares the outside members of a list.
+    /// so that an order for our own domain spares the outside members of a list. The first of `names`
+    /// is the final address.
     fn matches_names(&self, names: &[&str], lists: &[&str]) -> bool {
         let mut addresses = names.iter().chain(lists);
         self.recipient.as_ref().is_none_or(|pattern| addresses.any(|it| pattern.matches(it)))
             && names.iter().any(|name| self.matches_domain(AddrSpec::new(name).domain()))
+            && self.final_domain.as_ref().is_none_or(|pattern| {
+                names.first().is_some_and(|name| pattern.matches(AddrSpec::new(name).domain()))
+            })
     }
 
     /// Returns the addresses that were expanded to a member, if the filter names a single one.
@@ -367,6 +375,7 @@ pub fn read(filter: Option<pb::QueueFilter>) -> Result<pb::QueueFilter, Status> 
     let sender = parse_option("sender", filter.sender, Pattern::sender)?;
     let recipient = parse_option("recipient", filter.recipient, Pattern::recipient)?;
     let domain = parse_option("domain", filter.domain, Pattern::domain)?;
+    let final_domain = parse_option("final-domain", filter.final_domain, Pattern::domain)?;
     let user = parse_option("user", filter.user, Pattern::user_or_nobody)?;
     let client = parse_option("client", filter.client, Pattern::client)?;
 
@@ -386,6 +395,7 @@ pub fn read(filter: Option<pb::QueueFilter>) -> Result<pb::QueueFilter, Status> 
         sender: sender.map(Pattern::into_text),
         recipient: recipient.map(Pattern::into_text),
         domain: domain.map(Pattern::into_text),
+        final_domain: final_domain.map(Pattern::into_text),
         user: user.map(Pattern::into_text),
         client: client.map(Pattern::into_text),
         // 0 matches every message.
@@ -425,6 +435,9 @@ fn check_ages(older: u64, younger: u64) -> Result<(), Status> {
 pub fn level_for(filter: &pb::QueueFilter) -> u32 {
     // The conditions are tested from the newest feature level to the oldest. Each level includes
     // the earlier ones, so the first condition that is present decides.
+    if filter.final_domain.is_some() {
+        return MEMBERS_LEVEL;
+    }
     if filter.user.as_deref() == Some(Pattern::NOBODY) {
         return NO_USER_LEVEL;
     }
@@ -527,6 +540,8 @@ mod tests {
         assert_eq!(selected(|f| f.recipient = some("v@c.test")), ["v@c.test via copy"]);
         assert_eq!(selected(|f| f.state = some("held")), ["u@b.test"]);
         assert_eq!(selected(|f| f.cause = some("new")), ["v@c.test via copy"]);
+        assert_eq!(selected(|f| f.final_domain = some("b.test")), ["u@b.test"]);
+        assert!(selected(|f| f.final_domain = some("a.test")).is_empty());
         // The recipient is selected as a whole.
         assert_eq!(selected(|f| f.recipient = some("team@a.test")), [""]);
         assert_eq!(selected(|f| f.domain = some("a.test")), [""]);

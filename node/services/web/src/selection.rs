@@ -12,8 +12,18 @@ use url::form_urlencoded::Serializer;
 use crate::{entry::Problem, form::Form};
 
 /// The fields that have the names and the meanings of the options of `ppswctl queue`.
-const FILTER_FIELDS: [&str; 9] =
-    ["sender", "recipient", "domain", "user", "client", "state", "cause", "age", "node"];
+const FILTER_FIELDS: [&str; 10] = [
+    "sender",
+    "recipient",
+    "domain",
+    "final-domain",
+    "user",
+    "client",
+    "state",
+    "cause",
+    "age",
+    "node",
+];
 
 /// The other fields that determine which list, and which page of it, is shown.
 const VIEW_FIELDS: [&str; 3] = ["ids", "by", "after"];
@@ -137,6 +147,7 @@ fn describe_condition<'a>(field: &str, value: &'a str) -> (&'static str, &'a str
         ("sender", _) => ("that is from", value),
         ("recipient", _) => ("that is for", value),
         ("domain", _) => ("that is for the domain", value),
+        ("final-domain", _) => ("whose final address is in the domain", value),
         ("user", Pattern::NOBODY) => ("that was sent without a login", ""),
         ("user", _) => ("that was sent with the login", value),
         ("client", _) => ("that came from the client", value),
@@ -158,6 +169,7 @@ fn set_condition(field: &str, value: &str, filter: &mut QueueFilter) -> Result<(
         "sender" => filter.sender = Some(Pattern::sender(value)?.text().to_owned()),
         "recipient" => filter.recipient = Some(Pattern::recipient(value)?.text().to_owned()),
         "domain" => filter.domain = Some(Pattern::domain(value)?.text().to_owned()),
+        "final-domain" => filter.final_domain = Some(Pattern::domain(value)?.text().to_owned()),
         "user" => filter.user = Some(Pattern::user_or_nobody(value)?.text().to_owned()),
         "client" => filter.client = Some(Pattern::client(value)?.text().to_owned()),
         "state" => filter.state = Some(value.to_owned()),

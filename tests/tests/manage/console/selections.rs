@@ -136,6 +136,29 @@ fn group_of_a_forged_sender_does_not_lead_to_the_mail_of_the_user() {
 }
 
 #[test]
+#[ignore = "needs curl"]
+fn group_of_our_own_domain_does_not_lead_to_the_mail_that_it_forwards() {
+    let office = Office::start(1);
+    office.write("domains/example.edu/aliases", "away: kim@example.org\n");
+    office.cluster.apply_config();
+    office.ctl("suspend * --reason test");
+    for recipient in ["mia@example.edu", "away@example.edu", "away@example.edu"] {
+        send(&office, 1, "root@example.edu", &[recipient]);
+    }
+    wait_until_tried(&office);
+    let olga = office.sign_in("olga");
+    let page = olga.get(QUEUE);
+    let link = page.split('"').find(|part| part.contains("domain=example.edu")).expect(&page);
+    let page = olga.get(&link.replace("&amp;", "&"));
+    assert!(page.contains("1 message for 1 recipient"), "{page}");
+    let page = olga.get("/manage/console/destinations?q=example.edu");
+    assert!(page.contains("1 message for 1 recipient"), "{page}");
+
+    let count = |option| office.cluster.ctl_json(&["queue", "summary", option])["messages"].take();
+    assert_eq!([count("--final-domain=example.edu"), count("--domain=example.edu")], [1, 3]);
+}
+
+#[test]
 fn totals_equal_a_reading_of_the_whole_queue_after_each_command() {
     let office = Office::start(3);
     office.ctl("suspend * --reason test");

@@ -6,6 +6,7 @@ use axum::{
     extract::State,
     response::{IntoResponse as _, Redirect, Response},
 };
+use ppsw_base::levels::MEMBERS_LEVEL;
 use ppsw_interface::Pattern;
 use ppsw_proto::control::{BrowseRequest, QueueFilter, browse_request::Grouping};
 
@@ -44,9 +45,17 @@ pub(crate) async fn page(
 async fn show(console: &Console, form: &Form, problems: &[Problem]) -> Result<Response, PageError> {
     let operator = &console.operator;
     let name = form.get("q").trim();
+    let filter_for = |domain: &Pattern| {
+        let domain = Some(domain.text().to_owned());
+        if operator.has_level(MEMBERS_LEVEL) {
+            QueueFilter { final_domain: domain, ..<_>::default() }
+        } else {
+            QueueFilter { domain, ..<_>::default() }
+        }
+    };
     let request = match Pattern::domain(name) {
         Ok(domain) => Some(BrowseRequest {
-            filter: Some(QueueFilter { domain: Some(domain.text().to_owned()), ..<_>::default() }),
+            filter: Some(filter_for(&domain)),
             grouping: Grouping::Reason.into(),
             limit: SAMPLED_MESSAGES_MAX,
             ..<_>::default()

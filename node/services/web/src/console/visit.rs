@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use ppsw_base::levels::NO_USER_LEVEL;
+use ppsw_base::levels::{MEMBERS_LEVEL, NO_USER_LEVEL};
 use ppsw_control::Operator;
 use ppsw_interface::parts::HookError;
 
@@ -71,6 +71,7 @@ impl Console {
             visitor: Visitor::new(&self.site, &self.user),
             members: self.operator.members(),
             can_select_no_user: self.operator.has_level(NO_USER_LEVEL),
+            can_select_final_domain: self.operator.has_level(MEMBERS_LEVEL),
             now_ms: self.site.cluster.now_ms(),
         }
     }

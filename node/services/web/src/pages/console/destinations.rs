@@ -94,8 +94,9 @@ fn waiting_by_destination(frame: &Frame, found: &QueueGroups) -> Html {
 }
 
 /// Returns the link to the queued mail that waits for a domain for the reason of this group.
-fn queue_link(domain: &str, group: &QueueGroup) -> String {
-    let query = query(&[("domain", domain), ("cause", &group.value), ("by", "sender")]);
+fn queue_link(frame: &Frame, domain: &str, group: &QueueGroup) -> String {
+    let query =
+        query(&[(frame.destination_field(), domain), ("cause", &group.value), ("by", "sender")]);
     format!("{QUEUE}?{query}")
 }
 
@@ -104,7 +105,7 @@ fn waiting_by_reason(frame: &Frame, name: &str, found: &QueueGroups, items: &[Qu
     let error_by_node = error_by_node(items);
     html! {
         h2 { (address(name)) ": " (found.total()) }
-        (frame.groups("Reason", &found.groups, &|group| Some(queue_link(name, group))))
+        (frame.groups("Reason", &found.groups, &|group| Some(queue_link(frame, name, group))))
         @if !error_by_node.is_empty() {
             table.answers {
                 (table_head(&["Node", "The last error of one of its messages"]))
@@ -115,7 +116,7 @@ fn waiting_by_reason(frame: &Frame, name: &str, found: &QueueGroups, items: &[Qu
                 }
             }
         }
-        (command_hint(&["queue groups --by reason --domain", &shell_word(name)]))
+        (command_hint(&[format!("queue groups --by reason --{}", frame.destination_field()), shell_word(name)]))
     }
 }
 

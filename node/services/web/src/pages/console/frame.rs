@@ -28,9 +28,17 @@ pub(crate) struct Frame {
     pub(crate) now_ms: u64,
     /// All nodes support the user filter `<>`, which selects mail that was sent without a login.
     pub(crate) can_select_no_user: bool,
+    /// All nodes support the filter `final-domain`.
+    pub(crate) can_select_final_domain: bool,
 }
 
 impl Frame {
+    /// Returns the field of the filter that selects the mail which a destination's group counts.
+    /// With `domain`, one of our own would also select the mail that its aliases forward.
+    pub(super) const fn destination_field(&self) -> &'static str {
+        if self.can_select_final_domain { "final-domain" } else { "domain" }
+    }
+
     /// Puts the console's tabs above some content.
     pub(super) fn page(&self, current_tab: &str, content: Html) -> Response {
         let links = [

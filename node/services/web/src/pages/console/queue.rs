@@ -48,10 +48,11 @@ const GROUPINGS: [GroupingTab; 3] = [
 ];
 
 /// The name, the label and the hint of each text field of the filter.
-const FIELDS: [(&str, &str, &str); 8] = [
+const FIELDS: [(&str, &str, &str); 9] = [
     ("sender", "Sender", "An address, @domain or <>"),
     ("recipient", "Recipient", "An address or @domain"),
     ("domain", "Destination", "A domain, such as *.example.org"),
+    ("final-domain", "Final destination", "A domain, without its aliases"),
     ("user", "User", "The login, or <> for none"),
     ("client", "Client", "An address, network or host"),
     ("cause", "Reason", "Such as spam, locked or 4.4.1"),
@@ -162,8 +163,10 @@ fn node_field(frame: &Frame, chosen: &str, problems: &[Problem]) -> Html {
 fn group_link(frame: &Frame, selection: Selection<'_>, group: &QueueGroup) -> String {
     let chosen = chosen_tab(selection).word;
     let next_grouping = if chosen == "destination" { "reason" } else { "destination" };
+    let field =
+        if group.condition == "domain" { frame.destination_field() } else { group.condition };
     // `after` is the id after which the list begins, so clearing it leads to the first page.
-    let mut changes = vec![(group.condition, &*group.value), ("by", next_grouping), ("after", "")];
+    let mut changes = vec![(field, &*group.value), ("by", next_grouping), ("after", "")];
     // Authenticated mail with the same sender is in the group of its user.
     if group.condition == "sender" && frame.can_select_no_user {
         changes.push(("user", Pattern::NOBODY));
