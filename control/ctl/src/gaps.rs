@@ -34,6 +34,11 @@ impl LeadersBefore {
         Self(status)
     }
 
+    /// Whether all nodes support a feature level.
+    pub(crate) fn has_level(&self, level: u32) -> bool {
+        self.0.settings.as_ref().is_some_and(|settings| settings.feature_level >= level)
+    }
+
     /// Fetches the status again, and returns the gaps in the answer. `asked_node` is the only node
     /// that was asked, or [`ALL_NODES`]. `silent` lists the nodes that did not answer.
     pub(crate) async fn gaps(&self, admin: &mut Admin, asked_node: u64, silent: &[u64]) -> Gaps {

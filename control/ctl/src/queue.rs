@@ -6,10 +6,13 @@
 //!
 //! An unconfirmed message may have been delivered already.
 
-use std::fmt;
+use std::{collections::HashMap, fmt};
 
 use comfy_table::{Table, presets};
-use ppsw_base::units::{counted, millis};
+use ppsw_base::{
+    levels::MEMBERS_LEVEL,
+    units::{counted, millis},
+};
 use ppsw_control::{
     listing::{address, item_json, item_lines, scheduler_state},
     report::{QueueGroups, Time},
@@ -34,6 +37,9 @@ use crate::{
 
 /// The most attempts at a request. It is repeated if partitions change leaders while it runs.
 const ATTEMPTS_MAX: u32 = 3;
+
+/// The most messages that a listing fetches from a partition before it prints them.
+const WINDOW_MESSAGES: u32 = 5_000;
 
 /// The node number with which a filter selects all nodes.
 const ALL_NODES: u64 = 0;
@@ -213,18 +219,33 @@ pub(crate) async fn groups(
     Failure::if_unknown(&missing.collect::<Vec<_>>())
 }
 
+/// Prints the messages a [`Window`] at a time. No request is open while the output blocks, so a pager
+/// holds nothing up on the nodes.
 pub(crate) async fn list(admin: &mut Admin, filter: Filter, as_json: bool) -> Result<(), Failure> {
-    let recipient = filter.recipient.clone();
-    let (items, gaps) = fetch_messages(admin, filter).await?;
-    let report = Listing { messages: items.iter().map(Message).collect(), recipient };
-    crate::print(&report, as_json);
-    gaps.check()
+    let mut window = fetch_messages(admin, &filter, None).await?;
+    let mut listing = Listing { recipient: filter.recipient.as_ref(), as_json, has_begun: false };
+    let mut gaps = Gaps::default();
+    let result = loop {
+        crate::print(&listing.format(&window.items), false);
+        gaps.include(window.gaps);
+        let Some(last) = window.continues_after else { break gaps.check() };
+        window = match fetch_messages(admin, &filter, Some(&last)).await {
+            Ok(next) => next,
+            Err(why) => {
+                break Err(Failure::Incomplete(format!(
+                    "the listing ends early, after {last}: {why}"
+                )));
+            }
+        };
+    };
+    crate::print(&listing.end(), false);
+    result
 }
 
 /// Prints one message. If it has left the queue, prints from the mail log how it ended.
 pub(crate) async fn show(admin: &mut Admin, id: &str, as_json: bool) -> Result<(), Failure> {
     let filter = Filter { ids: vec![id.to_owned()], ..Filter::default() };
-    let (items, gaps) = fetch_messages(admin, filter).await?;
+    let Window { items, gaps, .. } = fetch_messages(admin, &filter, None).await?;
     if let Some(item) = items.first() {
         crate::print(&Message(item), as_json);
         return gaps.check();
@@ -245,21 +266,36 @@ pub(crate) async fn show(admin: &mut Admin, id: &str, as_json: bool) -> Result<(
     Err(Failure::Refused(format!("no message {id} in the queue")))
 }
 
-#[derive(Serialize)]
-#[serde(transparent)]
+/// Formats a listing in parts. In JSON, they form one array.
 struct Listing<'a> {
-    messages: Vec<Message<'a>>,
-    #[serde(skip)]
-    recipient: Option<Pattern>,
+    recipient: Option<&'a Pattern>,
+    as_json: bool,
+    has_begun: bool,
 }
 
-impl fmt::Display for Listing<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl Listing<'_> {
+    fn format(&mut self, items: &[QueueItem]) -> String {
         let now = now_ms();
-        for message in &self.messages {
-            writeln!(f, "{}", item_lines(message.0, now, self.recipient.as_ref()))?;
+        let mut text = String::new();
+        for item in items {
+            if self.as_json {
+                text.push(if self.has_begun { ',' } else { '[' });
+                text += &item_json(item).to_string();
+            } else {
+                text += &item_lines(item, now, self.recipient);
+                text.push('\n');
+            }
+            self.has_begun = true;
         }
-        Ok(())
+        text
+    }
+
+    const fn end(&self) -> &'static str {
+        match (self.as_json, self.has_begun) {
+            (false, _) => "",
+            (true, false) => "[]\n",
+            (true, true) => "]\n",
+        }
     }
 }
 
@@ -383,17 +419,50 @@ pub(crate) async fn cat(admin: &mut Admin, id: String) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Lists messages, including unconfirmed ones.
+/// All matching messages in a range of ids, the oldest first.
+struct Window {
+    items: Vec<QueueItem>,
+    /// The last id of the range, if further messages may follow.
+    continues_after: Option<String>,
+    gaps: Gaps,
+}
+
+impl Window {
+    /// Merges the first `limit` messages of each partition. A limit of 0 stands for all.
+    fn new(mut items: Vec<QueueItem>, limit: u32, gaps: Gaps) -> Self {
+        // `false` sorts before `true`, and `dedup_by` keeps the first entry.
+        items.sort_by(|a, b| a.id.cmp(&b.id).then(a.unconfirmed.cmp(&b.unconfirmed)));
+        // Beyond the last message of a partition that has reached the limit, some may be missing.
+        let mut counts = HashMap::new();
+        let last = items.iter().position(|item| {
+            let count = counts.entry((item.partition, item.node)).or_insert(0);
+            *count += 1;
+            *count == limit
+        });
+        let continues_after = last.map(|index| items[index].id.clone());
+        items.truncate(last.map_or(usize::MAX, |index| index + 1));
+        // A partition that has lost its leader during the request is listed twice, and its confirmed
+        // entries are the ones to keep.
+        items.dedup_by(|a, b| a.id == b.id);
+        Self { items, continues_after, gaps }
+    }
+}
+
+/// Lists the first messages after an id, including unconfirmed ones.
 async fn fetch_messages(
     admin: &mut Admin,
-    filter: Filter,
-) -> Result<(Vec<QueueItem>, Gaps), Failure> {
+    filter: &Filter,
+    after: Option<&str>,
+) -> Result<Window, Failure> {
     let mut attempts = 0;
     loop {
         attempts += 1;
         let (leaders, filter) = prepare(admin, filter.clone()).await?;
         let node = filter.node;
-        let mut pages = admin.queue(request(filter)).await?.into_inner();
+        // Older nodes would send all their messages for each window.
+        let limit = if leaders.has_level(MEMBERS_LEVEL) { WINDOW_MESSAGES } else { 0 };
+        let request = QueueRequest { after: after.map(str::to_owned), limit, ..request(filter) };
+        let mut pages = admin.queue(request).await?.into_inner();
         let mut items = Vec::new();
         let mut silent = Vec::new();
         while let Some(page) = pages.message().await? {
@@ -402,18 +471,9 @@ async fn fetch_messages(
         }
         let gaps = leaders.gaps(admin, node, &silent).await;
         if !gaps.is_transient || attempts == ATTEMPTS_MAX {
-            sort_and_deduplicate(&mut items);
-            return Ok((items, gaps));
+            return Ok(Window::new(items, limit, gaps));
         }
     }
-}
-
-/// Sorts messages by id, which puts the oldest first. A partition that has lost its leader during
-/// the request is listed twice, and its confirmed entries are the ones to keep.
-fn sort_and_deduplicate(items: &mut Vec<QueueItem>) {
-    // `false` sorts before `true`, and `dedup_by` keeps the first entry.
-    items.sort_by(|a, b| a.id.cmp(&b.id).then(a.unconfirmed.cmp(&b.unconfirmed)));
-    items.dedup_by(|a, b| a.id == b.id);
 }
 
 /// Builds a request that includes unconfirmed messages.
@@ -546,6 +606,23 @@ impl AgeGroup {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn window_ends_where_a_partition_may_have_more() {
+        let window = |limit| {
+            let items = [(1, "a"), (1, "c"), (1, "d"), (2, "b"), (2, "e")];
+            let items = items.map(|(partition, id)| QueueItem {
+                partition,
+                id: id.to_owned(),
+                ..<_>::default()
+            });
+            let window = Window::new(items.into(), limit, Gaps::default());
+            (String::from_iter(window.items.into_iter().map(|it| it.id)), window.continues_after)
+        };
+        assert_eq!(window(3), ("abcd".to_owned(), Some("d".to_owned())));
+        assert_eq!(window(4), ("abcde".to_owned(), None));
+        assert_eq!(window(0), window(4));
+    }
 
     #[test]
     fn error_of_a_delivered_recipient_is_marked_as_earlier() {

@@ -9,7 +9,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, future::ready, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt, future::join_all, stream};
-use ppsw_base::{NodeId, PartitionId, UnixMs, units::millis};
+use ppsw_base::{MessageId, NodeId, PartitionId, UnixMs, units::millis};
 use ppsw_interface::{
     Locks,
     filter::{Filter, member_checksum},
@@ -57,15 +57,21 @@ struct Source {
 }
 
 /// Returns the leaderless replicas that a request names, or else the partitions that are led here.
-async fn sources(context: &Context, request: &pb::QueueRequest) -> Vec<Source> {
-    if request.replicas.is_empty() {
-        led_sources(context, request)
+async fn sources(context: &Context, request: &pb::QueueRequest) -> Result<Vec<Source>, Status> {
+    let after = request.after.as_deref().map(str::parse::<MessageId>).transpose();
+    let after = after.map_err(|error| Status::invalid_argument(error.to_string()))?;
+    Ok(if request.replicas.is_empty() {
+        led_sources(context, request, after)
     } else {
-        replica_sources(context, &request.replicas).await
-    }
+        replica_sources(context, &request.replicas, after).await
+    })
 }
 
-fn led_sources(context: &Context, request: &pb::QueueRequest) -> Vec<Source> {
+fn led_sources(
+    context: &Context,
+    request: &pb::QueueRequest,
+    after: Option<MessageId>,
+) -> Vec<Source> {
     let led = context.led().into_iter().map(|partition| Source {
         partition: partition.id(),
         // A leader that has been cut off from its majority still takes itself for the leader.
@@ -74,14 +80,18 @@ fn led_sources(context: &Context, request: &pb::QueueRequest) -> Vec<Source> {
         messages: if request.for_review {
             Box::new(partition.for_review())
         } else {
-            Box::new(partition.messages())
+            Box::new(partition.messages_after(after))
         },
     });
     led.collect()
 }
 
 /// Reads the queues of these replicas, leaving out those that are missing or unreadable.
-async fn replica_sources(context: &Context, replicas: &[PartitionId]) -> Vec<Source> {
+async fn replica_sources(
+    context: &Context,
+    replicas: &[PartitionId],
+    after: Option<MessageId>,
+) -> Vec<Source> {
     let mut sources = Vec::new();
     for partition in replicas.iter().filter_map(|id| context.spool.get(*id)) {
         let id = partition.id();
@@ -89,7 +99,7 @@ async fn replica_sources(context: &Context, replicas: &[PartitionId]) -> Vec<Sou
             Ok(queue) => sources.push(Source {
                 partition: id,
                 unconfirmed: true,
-                messages: Box::new(queue.messages()),
+                messages: Box::new(queue.messages_after(after)),
             }),
             Err(error) => {
                 tracing::warn!(partition = id, %error, "cannot list the messages of a replica");
@@ -171,23 +181,24 @@ pub(crate) async fn pages_here(
     context: &Context,
     request: pb::QueueRequest,
 ) -> Result<impl Stream<Item = pb::QueuePage> + Send + use<>, Status> {
-    let filter = context.filter(request.filter.clone())?;
+    let filter = Arc::new(context.filter(request.filter.clone())?);
     let describe = describer(context);
-    let items = stream::iter(sources(context, &request).await)
-        .flat_map(|Source { partition, unconfirmed, messages }| {
-            scan(messages).map(move |message| (partition, unconfirmed, message))
+    let limit = if request.limit == 0 { usize::MAX } else { request.limit as usize };
+    let matcher = Arc::clone(&filter);
+    let items = stream::iter(sources(context, &request).await?)
+        .flat_map(move |Source { partition, unconfirmed, messages }| {
+            let filter = Arc::clone(&matcher);
+            let matching = scan(messages).filter(move |message| ready(filter.matches(message)));
+            matching.take(limit).map(move |message| (partition, unconfirmed, message))
         })
-        .filter_map(move |(partition, unconfirmed, message)| {
-            let item = || {
-                let selected = filter.members(&message).map(|it| member_checksum(message.id, &it));
-                let selected_members = selected.collect();
-                pb::QueueItem {
-                    unconfirmed,
-                    selected_members,
-                    ..describe(partition, &message, &filter)
-                }
-            };
-            ready(filter.matches(&message).then(item))
+        .map(move |(partition, unconfirmed, message)| {
+            let selected = filter.members(&message).map(|it| member_checksum(message.id, &it));
+            let selected_members = selected.collect();
+            pb::QueueItem {
+                unconfirmed,
+                selected_members,
+                ..describe(partition, &message, &filter)
+            }
         });
 
     Ok(paginate(items.fuse().boxed()))
@@ -218,7 +229,7 @@ pub(crate) async fn summary_here(
 ) -> Result<pb::QueueSummary, Status> {
     let filter = context.filter(request.filter.clone())?;
     let mut sum = Summary::new(context.now(), context.state().locks.clone());
-    for Source { unconfirmed, messages, .. } in sources(context, &request).await {
+    for Source { unconfirmed, messages, .. } in sources(context, &request).await? {
         let mut matching = scan(messages).filter(|message| ready(filter.matches(message))).boxed();
         while let Some(message) = matching.next().await {
             sum.add(&message, &filter);

@@ -137,8 +137,18 @@ impl Replica {
     /// missing. Reads a page at a time, so that a long queue neither fills the memory nor delays
     /// deliveries.
     pub fn messages(self: &Arc<Self>) -> impl Iterator<Item = Arc<QueuedMessage>> + Send + use<> {
+        self.messages_after(None)
+    }
+
+    /// Like [`Self::messages`], but leaves out those up to the id `start`.
+    pub fn messages_after(
+        self: &Arc<Self>,
+        start: Option<MessageId>,
+    ) -> impl Iterator<Item = Arc<QueuedMessage>> + Send + use<> {
         let replica = Arc::clone(self);
-        index::all(move |after| replica.machine.lock().index.page(after, LIST_PAGE_MESSAGES))
+        index::all(move |after| {
+            replica.machine.lock().index.page(after.or(start), LIST_PAGE_MESSAGES)
+        })
     }
 
     /// Adds to [`Self::classes`] all messages whose ids are not newer than `until`. From then on,

@@ -10,6 +10,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use ppsw_base::MessageId;
 use tokio::sync::Mutex;
 
 use super::{
@@ -46,8 +47,16 @@ struct Basis {
 impl Unconfirmed {
     /// Iterates over all messages, oldest first.
     pub fn messages(self: &Arc<Self>) -> impl Iterator<Item = Arc<QueuedMessage>> + Send + use<> {
+        self.messages_after(None)
+    }
+
+    /// Like [`Self::messages`], but leaves out those up to the id `start`.
+    pub fn messages_after(
+        self: &Arc<Self>,
+        start: Option<MessageId>,
+    ) -> impl Iterator<Item = Arc<QueuedMessage>> + Send + use<> {
         let copy = Arc::clone(self);
-        index::all(move |after| copy.index.page(after, LIST_PAGE_MESSAGES))
+        index::all(move |after| copy.index.page(after.or(start), LIST_PAGE_MESSAGES))
     }
 }
 
