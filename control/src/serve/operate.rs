@@ -94,7 +94,7 @@ pub(super) fn here(
     let filter = if *verb == Verb::ReleaseOneHold { filter.with_held_spam() } else { filter };
     let targets = select(led, filter, verb.clone());
     let action = Arc::new(action);
-    targets
+    let results = targets
         // Each change is a task, so that it is completed and logged if the operator disconnects.
         .map(move |target| tokio::spawn(apply(Arc::clone(&context), target, Arc::clone(&action))))
         .buffered(CONCURRENT_MAX)
@@ -102,7 +102,8 @@ pub(super) fn here(
         .filter_map(async |joined| joined.ok().flatten())
         .ready_chunks(PAGE_MESSAGES_MAX)
         .map(|items| pb::OperatePage { items, ..pb::OperatePage::default() })
-        .chain(stream::once(ready(final_page)))
+        .chain(stream::once(ready(final_page)));
+    pages::with_heartbeats(results.boxed())
 }
 
 /// Streams the messages that match a filter. If it names ids, only those messages are read.

@@ -1,12 +1,28 @@
 //! Reads another node's streamed answer page by page, and turns a failure into a final page.
 
-use std::future::Future;
+use std::{future::Future, time::Duration};
 
 use futures::{Stream, StreamExt, stream, stream::BoxStream};
 use tokio::time::timeout;
 use tonic::{Response, Status, Streaming};
 
 use crate::limits;
+
+/// How long a node works on an answer before it shows that it is still there.
+const QUIET_MAX: Duration = Duration::from_secs(2);
+const _: () = assert!(2 * QUIET_MAX.as_secs() < limits::QUEUE_TIMEOUT.as_secs());
+
+/// Inserts empty pages while the next one takes long, so that [`of_node`] does not give up on a node
+/// that is searching a long queue or changing a message with many recipients.
+pub(super) fn with_heartbeats<Page: Default + Send + 'static>(
+    pages: BoxStream<'static, Page>,
+) -> BoxStream<'static, Page> {
+    let pages = stream::unfold(pages, |mut pages| async move {
+        let next = timeout(QUIET_MAX, pages.next()).await;
+        Some((next.unwrap_or_else(|_| Some(Page::default()))?, pages))
+    });
+    pages.boxed()
+}
 
 /// Streams the pages with which a node answers `call`, which is `None` if its address is
 /// unknown. If the node does not answer, or stops, the stream ends with `failure_page`.
@@ -42,4 +58,18 @@ fn forward_until_failure<Page: Send + 'static>(
             Ok(Err(_)) | Err(_) => Some((failure_page, None)),
         }
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_page_follows_empty_ones() {
+        let slow = stream::once(async {
+            tokio::time::sleep(QUIET_MAX * 5 / 2).await;
+            7_u8
+        });
+        assert_eq!(with_heartbeats(slow.boxed()).collect::<Vec<_>>().await, [0, 0, 7]);
+    }
 }

@@ -20,7 +20,10 @@ use ppsw_spool::queue::{Member, MessageState, QueuedMessage, RecipientState};
 use prost::Message;
 use tonic::{Response, Status};
 
-use super::reasons::{FrequentErrors, public_error};
+use super::{
+    pages::with_heartbeats,
+    reasons::{FrequentErrors, public_error},
+};
 use crate::{
     context::{Context, ask::Question},
     dial::Client,
@@ -201,7 +204,7 @@ pub(crate) async fn pages_here(
             }
         });
 
-    Ok(paginate(items.fuse().boxed()))
+    Ok(with_heartbeats(paginate(items.fuse().boxed()).boxed()))
 }
 
 /// Collects items into pages of about [`PAGE_BYTES`]. The stream must be fused, because it is

@@ -2,6 +2,8 @@
 
 use std::thread;
 
+use ppsw_tests::{client::send_message, cluster::PATIENCE, wait_for};
+
 use super::office::Office;
 
 #[test]
@@ -25,4 +27,23 @@ fn long_listing_has_each_message_once_and_the_oldest_first() {
     let listing = office.cluster.ctl_json(&["queue", "list"]);
     let ids = Vec::from_iter(listing.as_array().unwrap().iter().map(|it| it["id"].as_str()));
     assert!(ids.len() == 5_060 && ids.is_sorted_by(|one, next| one < next), "{}", ids.len());
+}
+
+#[test]
+fn all_members_of_a_long_list_are_redirected_and_share_one_copy() {
+    let office = Office::start(1);
+    let members = Vec::from_iter((0..250).map(|number| format!("m{number}@example.org")));
+    office.ctl("suspend example.org --reason test");
+    send(&office, &Vec::from_iter(members.iter().map(String::as_str)));
+    office.ctl("queue hold --all");
+    office.ctl("queue redirect --all --to mia@example.edu --reason test");
+    office.ctl("queue release --all");
+    wait_for("an empty queue", PATIENCE, || (office.queued() == 0).then_some(()));
+    assert_eq!(office.cluster.maildir().messages().count(), 1);
+}
+
+/// Sends a message from one of our machines.
+fn send(office: &Office, recipients: &[&str]) {
+    let content = b"From: root@example.edu\r\nSubject: Hello\r\n\r\nx\r\n";
+    send_message(office.cluster.node(1).smart, "root@example.edu", recipients, content).unwrap();
 }

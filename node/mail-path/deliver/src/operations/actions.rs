@@ -29,10 +29,6 @@ use crate::{
     traits::Routing,
 };
 
-/// Recipients of one message that may be redirected at once: each needs a log entry, whose cost
-/// grows with the number of the message's recipients.
-pub(crate) const REDIRECTED_RECIPIENTS_MAX: usize = 100;
-
 /// Text in the bounce for a recipient that an operator gave up.
 const CANCELLED: &str = "delivery cancelled by an administrator";
 
@@ -118,10 +114,6 @@ pub(crate) async fn redirect(
 ) -> Result<(), OperationError> {
     if !is_sendable(to) {
         return Err(OperationError::InvalidAddress(to.to_owned()));
-    }
-    let count = selected.len();
-    if count > REDIRECTED_RECIPIENTS_MAX {
-        return Err(OperationError::TooManyRecipients { count, limit: REDIRECTED_RECIPIENTS_MAX });
     }
 
     let mut redirected = Vec::new();

@@ -34,10 +34,6 @@ pub(crate) enum OperationError {
     UserLocked(String),
     #[error("{0} is not valid in an SMTP command")]
     InvalidAddress(String),
-    #[error(
-        "{count} of its recipients match, but only {limit} can be redirected at once; use --recipient to select fewer"
-    )]
-    TooManyRecipients { count: usize, limit: usize },
     #[error("a delivery attempt is running; hold the message, and try again later")]
     AttemptRunning,
     #[error(

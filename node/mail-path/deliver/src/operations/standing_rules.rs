@@ -13,7 +13,7 @@ use ppsw_policy::route::Destination;
 use ppsw_spool::queue::{AddressStatus, QueuedMessage, RecipientEntry, Replica, Selected};
 use tracing::warn;
 
-use super::actions::{REDIRECTED_RECIPIENTS_MAX, give_up, hold, redirect};
+use super::actions::{give_up, hold, redirect};
 use crate::{
     attempt::{
         commit::record,
@@ -22,6 +22,10 @@ use crate::{
     },
     context::{AttemptEnd, DeliveryContext},
 };
+
+/// Recipients of one message that an attempt redirects: each needs a log entry, and a handover has
+/// to wait for the attempt.
+const REDIRECTED_RECIPIENTS_MAX: usize = 100;
 
 const IN_A_LOOP: &str = "standing rules redirect it in a loop";
 
