@@ -27,6 +27,7 @@ use tracing::{info, warn};
 
 use super::{
     Attempt,
+    duplicates::{defer_parked, parked_recipients},
     naming::successors_of_held,
     plan::{Routed, due_recipients, plan},
     round::Round,
@@ -151,6 +152,11 @@ impl Attempt<'_> {
         }
 
         plan.subtract(&self.busy_keys());
+        let parked = parked_recipients(&message, plan.routed_at);
+        if !parked.is_empty() {
+            // Boxed, so that the future of every attempt does not grow.
+            Box::pin(defer_parked(&message, routing, &parked, &mut plan)).await;
+        }
         context.deps.loops.fail_looping_addresses(replica, &message, &mut plan).await;
         defer_suspended(context, &mut plan);
         if !self.may_go_on() {

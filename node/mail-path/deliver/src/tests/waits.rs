@@ -316,6 +316,45 @@ async fn handover_need_not_wait_for_a_slow_answer_and_causes_no_copy() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn redirection_to_a_parked_address_waits_for_its_answer() {
+    for (first, to, is_taken, expected) in [
+        ("0@far", "0@far", true, None),
+        ("team@own", "0@far", true, None),
+        ("0@far", "0@far", false, Some("0@far")),
+        ("0@far", "1@far", true, Some("1@far")),
+    ] {
+        let site = Site::new(table(&["0@far"]), |_, _| None);
+        let setting = &site.setting;
+        let number = site.send("", &[first, "0@near"], "");
+        let message = id(number);
+        let recipients = setting.queue.get(message).unwrap().recipients.clone();
+        let result = |number: u32, verdict, reason| {
+            let entry = &recipients[number as usize];
+            AddressOutcome::of_recipient(number, entry, verdict, String::new(), reason)
+        };
+        let until = |time| AddressStatus::Deferred { next_due: setting.clock_now().plus(time) };
+        // The former leader has sent the message to the first recipient.
+        let results = vec![
+            result(0, until(5 * MINUTE), Reason::Unanswered),
+            result(1, until(MINUTE), Reason::Other),
+        ];
+        setting.group.record(&AttemptOutcome { message, results, ..AttemptOutcome::default() });
+        site.operate_on(number, 1, Verb::Redirect { to: to.to_owned() }).await.unwrap();
+        pass(120.0).await;
+        assert_eq!(has_arrived(&site, to), to != "0@far", "{first} {to}");
+
+        let verdict = if is_taken { AddressStatus::Delivered } else { AddressStatus::Failed };
+        let answer = result(0, verdict, Reason::Other);
+        let results = vec![AddressOutcome { address: "0@far".to_owned(), ..answer }];
+        let outcome = AttemptOutcome { message, results, finished: vec![0], ..<_>::default() };
+        setting.group.record(&outcome);
+        pass(3_600.0).await;
+        assert_eq!(arrived(&site), expected.as_slice(), "{first} {to}");
+        assert!(setting.queue.is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn deferral_of_a_parked_address_follows_the_retry_rule() {
     let site = Site::new(table(&[]), |step, _| (step == Step::Data).then(|| FULL.to_owned()));
     let setting = &site.setting;
