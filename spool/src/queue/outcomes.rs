@@ -75,6 +75,15 @@ impl Replica {
         Ok(())
     }
 
+    /// Whether an outcome comes too late to create its messages, for example because an operator
+    /// has dropped their recipients. [`Self::record`] succeeds all the same.
+    pub fn is_too_late(&self, outcome: &AttemptOutcome) -> bool {
+        self.get(outcome.message).is_none_or(|message| {
+            is_superseded(outcome, &message)
+                || outcome.ends_something() && !outcome.is_news_for(&message)
+        })
+    }
+
     /// Makes sure that a repetition of the outcome creates no messages, whatever their ids.
     fn make_repeatable<'a>(&self, outcome: &'a AttemptOutcome) -> Cow<'a, AttemptOutcome> {
         if outcome.creates.is_empty() {
@@ -82,10 +91,7 @@ impl Replica {
         }
         // The queue recognises a repetition because the delay warning, recipients or addresses that
         // it finishes are finished already. That works only if the outcome finishes any.
-        let ends_something = outcome.warned
-            || !outcome.finished.is_empty()
-            || outcome.results.iter().any(AddressOutcome::is_final);
-        let skip_if_repeated = ends_something && self.may_write(DERIVE_VERSION);
+        let skip_if_repeated = outcome.ends_something() && self.may_write(DERIVE_VERSION);
         let mut outcome = outcome.clone();
         for created in &mut outcome.creates {
             created.once = skip_if_repeated;
@@ -104,6 +110,14 @@ impl Replica {
         }
         debug!(id = %outcome.message, "an outcome was not needed: {why}");
         Ok(())
+    }
+}
+
+impl AttemptOutcome {
+    fn ends_something(&self) -> bool {
+        self.warned
+            || !self.finished.is_empty()
+            || self.results.iter().any(AddressOutcome::is_final)
     }
 }
 

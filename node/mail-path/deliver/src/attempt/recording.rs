@@ -169,7 +169,11 @@ impl Attempt<'_> {
         let reported = context.add_reports(replica, &attempted, results, &mut outcome).await;
         reported.map_err(|why| OutcomeNotRecorded::Refused(why.to_string()))?;
         let is_complete = completes(&message, &outcome);
-        let created = outcome.creates.clone();
+        let mut created = outcome.creates.clone();
+        // `drop` does not wait for the answer to a former leader, which still follows the queue.
+        if !created.is_empty() && replica.is_too_late(&outcome) {
+            created.clear();
+        }
         record(replica, &*context.deps.forward, outcome).await?;
 
         if moment == Moment::DuringRound {

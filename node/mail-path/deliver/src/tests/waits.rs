@@ -355,6 +355,35 @@ async fn redirection_to_a_parked_address_waits_for_its_answer() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn bounce_for_a_parked_address_is_logged_only_if_it_is_sent() {
+    for is_dropped in [true, false] {
+        let refusal = || "550 5.1.1 Unknown".to_owned();
+        let site = Site::new(table(&[]), move |step, _| (step == Step::Data).then(refusal));
+        let setting = &site.setting;
+        site.world.slow_down(ip(FAR), Step::Data, MINUTE);
+        let message = id(site.send(SENDER, &["0@far"], ""));
+        pass(1.0).await;
+        setting.queue.quiesce();
+        pass(20.0).await;
+        if is_dropped {
+            let finished = vec![0];
+            setting.group.record(&AttemptOutcome { message, finished, ..<_>::default() });
+        }
+        pass(60.0).await;
+        // The log is written in order, so this line shows that it has all earlier ones.
+        let last = id(1);
+        setting.deliverer.dispatcher.context.deps.log.completed(last, MINUTE);
+        while !setting.mainlog().contains(&format!("{last} Completed")) {
+            std::thread::yield_now();
+        }
+        let log = setting.mainlog();
+        assert!(log.contains("** 0@far"), "{log}");
+        assert_eq!(log.contains("<= <>"), !is_dropped, "{log}");
+        assert_eq!(setting.queue.is_empty(), is_dropped);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn deferral_of_a_parked_address_follows_the_retry_rule() {
     let site = Site::new(table(&[]), |step, _| (step == Step::Data).then(|| FULL.to_owned()));
     let setting = &site.setting;
