@@ -9,7 +9,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, future::ready, sync::Arc, time::Duration};
 
 use futures::{Stream, StreamExt, future::join_all, stream};
-use ppsw_base::{MessageId, NodeId, PartitionId, UnixMs, units::millis};
+use ppsw_base::{ApplicationMail, MessageId, NodeId, PartitionId, UnixMs, units::millis};
 use ppsw_interface::{
     Locks,
     filter::{Filter, member_checksum},
@@ -399,7 +399,10 @@ impl Summary {
     /// mail that will be tried again by itself, whereas a domain's has all deferred recipients.
     fn add_members(&mut self, message: &QueuedMessage, filter: &Filter, held: bool) {
         let received_ms = message.envelope.received.0;
-        let is_bounce = message.envelope.sender.is_empty();
+        // An event for an application has no sender either.
+        let is_event =
+            matches!(message.envelope.application.as_deref(), Some(ApplicationMail::Event(_)));
+        let is_bounce = message.envelope.sender.is_empty() && !is_event;
         let mut is_deferred = false;
         for member in filter.members(message) {
             self.total.recipients += 1;

@@ -8,6 +8,10 @@ use std::{collections::BTreeSet, fmt, path::Path};
 
 use bytes::Bytes;
 use ppsw_control::{client, limits, report::Time, write_secret_file};
+use ppsw_policy::{
+    accounts::{APPLICATIONS, Application},
+    tables::line,
+};
 use ppsw_proto::control::{self as pb, activate_reply::Result as RestoreOutcome};
 use ppsw_sys::files;
 use prost::Message as _;
@@ -123,6 +127,15 @@ fn decode(plain: Bytes) -> Result<pb::BackupContent, DecodeError> {
     }
 }
 
+/// Returns the names of the applications. A changed table follows the pushed one, and replaces it.
+fn applications(content: &pb::BackupContent) -> Vec<String> {
+    let table = content.files.iter().rfind(|file| file.path == APPLICATIONS);
+    let text = table.map(|file| String::from_utf8_lossy(&file.content)).unwrap_or_default();
+    let entries = text.lines().map(line::split);
+    let valid = entries.filter(|(name, value)| Application::read(name, value).is_some());
+    valid.map(|(name, _)| name.to_owned()).collect()
+}
+
 /// Prints the contents of a backup without any secret. The text ends with `closing_message`.
 fn print_summary(content: &pb::BackupContent, closing_message: &str, as_json: bool) {
     let secrets = content.secrets.clone().unwrap_or_default();
@@ -152,6 +165,7 @@ fn print_summary(content: &pb::BackupContent, closing_message: &str, as_json: bo
         refresh_tokens: secrets.grants.len(),
         certificates,
         fetched_domains: domains,
+        applications: applications(content),
         locked_users: locked,
         credentials: credentials.into_iter().collect(),
         closing_message,
@@ -170,6 +184,7 @@ struct Contents<'a> {
     refresh_tokens: usize,
     certificates: Vec<String>,
     fetched_domains: Vec<String>,
+    applications: Vec<String>,
     locked_users: Vec<String>,
     credentials: Vec<String>,
     #[serde(skip)]
@@ -187,6 +202,7 @@ impl fmt::Display for Contents<'_> {
             ("DKIM keys", &self.dkim_keys),
             ("TLS certificates", &self.certificates),
             ("fetched domains", &self.fetched_domains),
+            ("applications", &self.applications),
             ("locked users", &self.locked_users),
             ("credentials", &self.credentials),
         ] {

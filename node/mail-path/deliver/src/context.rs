@@ -48,6 +48,7 @@ use super::{
     },
     reports::{
         dsn::{NoMessageId, RequestedReport, ReturnedMessage, return_limit},
+        events::is_suppressed,
         tls::TlsSessions,
         waiting::other_late_results,
     },
@@ -262,6 +263,7 @@ impl DeliveryContext {
                     attempted.age(),
                     result.duration,
                 ),
+                AddressStatus::Failed if is_suppressed(result) => log.suppressed(&event),
                 AddressStatus::Failed => {
                     log.failed(&event);
                     if attempted.is_kept_bounce() {

@@ -81,6 +81,9 @@ pub struct Event {
     pub text: String,
     #[serde(skip_serializing_if = "is_default")]
     pub next_due: String,
+    /// Only in the mail log: the address has failed because an application may not write to it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub suppressed: bool,
 
     /// An operator's action, in the past tense.
     #[serde(skip_serializing_if = "is_default")]

@@ -1,8 +1,9 @@
 //! The queue commands of `ppswctl` while the queue and the cluster change, and on much mail.
 
-use std::thread;
+use std::{fs, thread};
 
-use ppsw_tests::{client::send_message, cluster::PATIENCE, wait_for};
+use ppsw_tests::{applications::call, client::send_message, cluster::PATIENCE, wait_for};
+use serde_json::json;
 
 use super::office::Office;
 
@@ -40,6 +41,38 @@ fn all_members_of_a_long_list_are_redirected_and_share_one_copy() {
     office.ctl("queue release --all");
     wait_for("an empty queue", PATIENCE, || (office.queued() == 0).then_some(()));
     assert_eq!(office.cluster.maildir().messages().count(), 1);
+}
+
+#[test]
+#[ignore = "needs curl"]
+fn summaries_and_the_console_know_about_applications() {
+    let office = Office::start(1);
+    let add = "application add shop --senders ben@example.edu --webhook https://127.0.0.1:1/events";
+    let added = office.cluster.ctl_json(&Vec::from_iter(add.split(' ')));
+    office.ctl("application suppressions shop --add gone@example.org");
+    let to = ["gone@example.org", "fail@example.org"];
+    let letter = json!({"from": "ben@example.edu", "to": to, "subject": "s"});
+    let key = added["key"].as_str().unwrap();
+    assert_eq!(call(office.cluster.node(1).http, key, "POST /emails", "", &letter).unwrap().0, 200);
+
+    let summary = wait_for("both events to be deferred", PATIENCE, || {
+        let summary = office.cluster.ctl_json(&["queue", "summary", "--domain=*.webhook.invalid"]);
+        (summary["domains"][0]["deferred"] == 2).then_some(summary)
+    });
+    assert_eq!([&summary["bounces"], &summary["deferred"]], [0, 2]);
+
+    let olga = office.sign_in("olga");
+    let page = wait_for("the bounce on the page", PATIENCE, || {
+        let page = olga.get("/manage/console/applications?name=shop");
+        (page.contains(": bounced") && !page.contains(": new")).then_some(page)
+    });
+    assert_eq!([": bounced", ": suppressed"].map(|it| page.matches(it).count()), [1, 1], "{page}");
+
+    let [file, phrase] =
+        ["backup", "phrase"].map(|it| office.cluster.dir().join(it).display().to_string());
+    fs::write(&phrase, "a long passphrase\n").unwrap();
+    let backup = office.cluster.ctl_json(&["backup", &file, "--passphrase-file", &phrase]);
+    assert_eq!(backup["applications"], json!(["shop"]));
 }
 
 /// Sends a message from one of our machines.

@@ -204,6 +204,9 @@ pub(super) struct AddressAttempt {
     /// A router has discarded the message for this address.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) discarded: bool,
+    /// The address has failed because the application that sent the message may not write to it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) suppressed: bool,
 }
 
 #[derive(Clone, Debug, Serialize)]

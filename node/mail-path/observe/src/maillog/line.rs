@@ -387,6 +387,7 @@ mod tests {
             text: "250 \"ok\"".into(),
             next_due: None,
             discarded: false,
+            suppressed: false,
         }
     }
 

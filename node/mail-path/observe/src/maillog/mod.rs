@@ -314,6 +314,15 @@ impl MailLog {
         self.enqueue(Event::Failure(owned_attempt(event, None)));
     }
 
+    /// Like [`Self::failed`], for an address to which an application may not write.
+    pub fn suppressed(&self, event: &AddressEvent<'_>) {
+        self.traffic.failed();
+        self.enqueue(Event::Failure(AddressAttempt {
+            suppressed: true,
+            ..owned_attempt(event, None)
+        }));
+    }
+
     /// Logs a deferral (`==`).
     pub fn deferred(&self, event: &AddressEvent<'_>, next_due: UnixMs) {
         self.traffic.deferred();
@@ -517,6 +526,7 @@ fn owned_attempt(event: &AddressEvent<'_>, next_due: Option<UnixMs>) -> AddressA
         text: event.text.to_owned(),
         next_due: next_due.map(date::rfc3339),
         discarded: event.discarded,
+        suppressed: false,
     }
 }
 

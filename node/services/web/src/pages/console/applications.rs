@@ -4,7 +4,7 @@ use axum::response::Response;
 use maud::{Html, html};
 use ppsw_base::webhook_domain;
 use ppsw_control::{listing::span, report::QueueGroups};
-use ppsw_log_search::MessageHistory;
+use ppsw_log_search::{MessageHistory, Recipient, State};
 use ppsw_policy::accounts::Suppression;
 use ppsw_proto::control::ApplicationInfo;
 
@@ -87,6 +87,15 @@ fn row(frame: &Frame, application: &ApplicationInfo, events: &QueueGroups) -> Ht
     }
 }
 
+/// Names the state of a recipient as the application's events do, which tell a suppression from a bounce.
+fn state_of(message: &MessageHistory, Recipient { address, end, .. }: &Recipient) -> &'static str {
+    let mut suppressed = message.events.iter().filter(|event| event.suppressed);
+    if end.state == State::Bounced && suppressed.any(|event| event.address == *address) {
+        return "suppressed";
+    }
+    end.state.name()
+}
+
 fn recent_mail(details: &Details<'_>) -> Html {
     html! {
         @if !details.is_complete { (warning("Not all logs could be searched, so messages may be missing.")) }
@@ -103,7 +112,7 @@ fn recent_mail(details: &Details<'_>) -> Html {
                             }
                             td {
                                 @for recipient in message.recipients.iter().take(RECIPIENTS_MAX) {
-                                    div { (address(&recipient.given)) ": " (recipient.end.state.name()) }
+                                    div { (address(&recipient.given)) ": " (state_of(message, recipient)) }
                                 }
                                 @if message.recipients.len() > RECIPIENTS_MAX {
                                     span.soft { "and " (message.recipients.len() - RECIPIENTS_MAX) " more" }
