@@ -93,6 +93,10 @@ pub trait Deliveries: Hints {
     fn why_waiting(&self, _: MessageId) -> Option<String> {
         None
     }
+    /// Returns the names under which the [`Hints`] about the servers of a domain or an address are kept.
+    async fn next_hop_names(&self, _domain_or_address: &str) -> Vec<String> {
+        Vec::new()
+    }
     /// Applies an operator's action, such as a hold or a bounce, to these members of a message.
     /// This node leads the partition.
     ///

@@ -2,8 +2,17 @@
 
 use std::{fs, thread};
 
-use ppsw_tests::{applications::call, client::send_message, cluster::PATIENCE, wait_for};
+use ppsw_tests::{
+    applications::call,
+    client::{
+        scripted::{Script, Server},
+        send_message,
+    },
+    cluster::PATIENCE,
+    wait_for,
+};
 use serde_json::json;
+use tokio::runtime::Runtime;
 
 use super::office::Office;
 
@@ -73,6 +82,29 @@ fn summaries_and_the_console_know_about_applications() {
     fs::write(&phrase, "a long passphrase\n").unwrap();
     let backup = office.cluster.ctl_json(&["backup", &file, "--passphrase-file", &phrase]);
     assert_eq!(backup["applications"], json!(["shop"]));
+}
+
+#[test]
+fn domain_shows_the_slowdown_of_its_mail_server() {
+    let runtime = Runtime::new().unwrap();
+    let script = Script { greeting: "421 4.7.0 Too many connections", ..Script::default() };
+    let provider = runtime.block_on(Server::start(script));
+    let office = Office::start(1);
+    let route = format!(
+        "manualroute \"provider\" domains=\"*.hosted.example\" route=\"{}\" transport=\"provider\"",
+        provider.address
+    );
+    office.edit("dnslookup \"internet\"", &format!("{route}\ndnslookup \"internet\""));
+    office.edit("transports { ", "transports { smtp \"provider\"; ");
+    office.cluster.apply_config();
+    office.submit(1, "anna", "a.hosted.example", 20);
+    let shown = |name: &[&str]| office.cluster.ctl(&[&["destination", "show"], name].concat()).1;
+    wait_for("the slowdown", PATIENCE, || shown(&[]).contains("slowed:").then_some(()));
+
+    for name in ["b.hosted.example", "kim@b.hosted.example"] {
+        assert!(shown(&[name]).contains("slowed:"), "{name}: {}", shown(&[]));
+    }
+    assert!(shown(&["example.org"]).contains("remembers no trouble"));
 }
 
 /// Sends a message from one of our machines.

@@ -8,6 +8,7 @@ use ppsw_interface::{
     parts::{Deliveries, Hints},
 };
 use ppsw_mail::AddrSpec;
+use ppsw_policy::route::{MessageContext, QueuedRecipient, RouteResult, route_recipients};
 use ppsw_proto::control::{self as pb, SchedulerState};
 use ppsw_soft_state::grace::GRACE_CLAUSE;
 use ppsw_spool::queue::{Import, MessageState, Partition, QueuedMessage, Selected};
@@ -99,6 +100,33 @@ impl Deliveries for Deliverer {
         }
         let not_before = context.attempt_context(message, &*routing).latest_not_before()?;
         Some((not_before.time, not_before.why.clause()))
+    }
+
+    async fn next_hop_names(&self, name: &str) -> Vec<String> {
+        let routing = self.dispatcher.context.deps.router.current();
+        let Some((configuration, dns)) = routing.configuration().zip(routing.dns()) else {
+            return Vec::new();
+        };
+        let is_domain = AddrSpec::new(name).parts().is_none();
+        let address = if is_domain { format!("postmaster@{name}") } else { name.to_owned() };
+        let context = MessageContext::default();
+        let recipients = [QueuedRecipient::new(&address)];
+        let routed = route_recipients(configuration.routes(), &**dns, &context, &recipients).await;
+
+        let mut names = Vec::new();
+        for target in routed.iter().flatten() {
+            let RouteResult::Deliver(destination) = &target.result else { continue };
+            // Where an alias for the postmaster leads says nothing about the domain.
+            if is_domain && AddrSpec::new(&target.address).canonical_domain() != name {
+                continue;
+            }
+            names.extend(destination.hosts.iter().map(|host| host.name.clone()));
+            // A `destination` statement gives the queue of its hosts another name.
+            for is_own in [false, true] {
+                names.push(routing.options().destinations.of(destination, is_own).0.into_owned());
+            }
+        }
+        names
     }
 
     async fn apply(
