@@ -120,6 +120,11 @@ fn print_new_rule(rule: StandingRule, as_json: bool) {
             "ppswctl: partition {partition} has no leader that confirms the rule, so a few more of its messages may leave"
         );
     }
+    for node in &rule.uncounted_nodes {
+        note!(
+            "ppswctl: the drained node {node} did not answer, so it is unknown whether it still has deliveries that cannot be stopped; `ppswctl drain {node}` lists them"
+        );
+    }
     print_rules(&[rule], as_json);
 }
 

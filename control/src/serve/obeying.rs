@@ -26,7 +26,7 @@ const DRAINED_TIMEOUT: Duration = Duration::from_secs(1);
 const STATE_RETRY: Duration = Duration::from_millis(100);
 
 /// Waits for the leaders to confirm a rule that stops deliveries. Records in `rule` how many
-/// deliveries it came too late for, and which partitions have not confirmed it.
+/// deliveries it came too late for, and which partitions and drained nodes have not answered.
 pub(super) async fn confirm(context: &Context, rule: &mut pb::StandingRule) {
     let question = pb::AwaitRuleRequest { rule: rule.id };
     let (answers, unconfirmed) =
@@ -35,13 +35,14 @@ pub(super) async fn confirm(context: &Context, rule: &mut pb::StandingRule) {
     // A drained node leads nothing, but its last deliveries may still await their replies.
     let mut drained = context.started_members();
     drained.retain(|node| context.last_state().drained(*node));
-    let drained_answers = context.ask_all(&drained, &question, DRAINED_TIMEOUT).await.by_node;
+    let drained_answers = context.ask_all(&drained, &question, DRAINED_TIMEOUT).await;
 
     // A drained node that still leads may have answered both questions, and must count once.
     let leading = answers.iter().filter(|answer| !answer.partitions.is_empty());
-    let idle = drained_answers.values().filter(|answer| answer.partitions.is_empty());
+    let idle = drained_answers.by_node.values().filter(|answer| answer.partitions.is_empty());
     rule.under_way = leading.chain(idle).map(|answer| answer.under_way).sum();
     rule.unconfirmed_partitions = unconfirmed;
+    rule.uncounted_nodes = drained_answers.silent;
 }
 
 impl Question for pb::AwaitRuleRequest {

@@ -107,6 +107,21 @@ fn domain_shows_the_slowdown_of_its_mail_server() {
     assert!(shown(&["example.org"]).contains("remembers no trouble"));
 }
 
+#[test]
+fn suspension_says_whose_deliveries_it_could_not_count() {
+    let office = Office::start(3);
+    office.ctl("drain 3");
+    let suspend = |domain| office.cluster.ctl(&["suspend", domain, "--reason", "test"]);
+    wait_for("a complete count", PATIENCE, || {
+        (!suspend("a.example").1.contains("unknown")).then_some(())
+    });
+    office.cluster.stop_node(3);
+    let (code, said) =
+        wait_for("a rule", PATIENCE, || Some(suspend("b.example")).filter(|it| it.0 == 0));
+    office.cluster.continue_node(3);
+    assert!(said.contains("node 3 did not answer, so it is unknown"), "{code} {said}");
+}
+
 /// Sends a message from one of our machines.
 fn send(office: &Office, recipients: &[&str]) {
     let content = b"From: root@example.edu\r\nSubject: Hello\r\n\r\nx\r\n";
