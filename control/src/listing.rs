@@ -1,9 +1,10 @@
 //! How `ppswctl queue list` and `ppswd salvage` show messages.
 
-use std::time::Duration;
+use std::{borrow::Cow, time::Duration};
 
 use ppsw_base::NodeId;
 use ppsw_interface::{Pattern, lock_text};
+use ppsw_mail::{AddrSpec, canonical_address};
 use ppsw_proto::control as pb;
 use ppsw_spool::queue::{Member, MessageState, QueuedMessage, RecipientEntry, RecipientState};
 use serde_json::{Value, json};
@@ -146,6 +147,26 @@ pub fn members_of(recipient: &pb::QueueRecipient) -> &[pb::QueueRecipient] {
     if recipient.members.is_empty() { std::slice::from_ref(recipient) } else { &recipient.members }
 }
 
+/// Returns an address for people. An internationalized domain has the form `xn--` as in the totals,
+/// whichever form the sender has used.
+#[must_use]
+pub fn shown(address: &str) -> Cow<'_, str> {
+    if AddrSpec::new(address).domain().is_ascii() {
+        address.into()
+    } else {
+        canonical_address(address)
+    }
+}
+
+/// Returns the members of a recipient, unless it only leads to another spelling of its own domain.
+#[must_use]
+pub fn other_members(recipient: &pb::QueueRecipient) -> &[pb::QueueRecipient] {
+    match &recipient.members[..] {
+        [only] if canonical_address(&only.address) == canonical_address(&recipient.address) => &[],
+        members => members,
+    }
+}
+
 /// Whether a recipient or a member still waits for the message.
 #[must_use]
 pub fn is_waiting(recipient: &pb::QueueRecipient) -> bool {
@@ -224,19 +245,20 @@ pub fn item_lines(item: &pb::QueueItem, now_ms: u64, recipient_filter: Option<&P
         span(now_ms.saturating_sub(item.received_ms)),
         item.size,
         item.id,
-        item.sender,
+        shown(&item.sender),
         held_marker(item),
         if item.unconfirmed { " *** unconfirmed ***" } else { "" }
     );
     let is_left_out = |it: &&pb::QueueRecipient| is_waiting(it) && it.selected == Some(false);
     let held = |it: &pb::QueueRecipient| if it.held { " *** held ***" } else { "" };
     for recipient in item.recipients.iter().filter(|it| !is_left_out(it)) {
-        let pb::QueueRecipient { state, address, members, .. } = recipient;
+        let pb::QueueRecipient { state, address, .. } = recipient;
         if state != "delivered" || recipient_filter.is_some_and(|it| it.matches(address)) {
-            lines += &format!("\n{state:>18} {address}{}", held(recipient));
+            lines += &format!("\n{state:>18} {}{}", shown(address), held(recipient));
         }
-        for member in members.iter().filter(|it| !is_left_out(it)) {
-            lines += &format!("\n{:>18}   -> {}{}", member.state, member.address, held(member));
+        for member in other_members(recipient).iter().filter(|it| !is_left_out(it)) {
+            lines +=
+                &format!("\n{:>18}   -> {}{}", member.state, shown(&member.address), held(member));
         }
     }
     let left_out = item.recipients.iter().flat_map(members_of).filter(is_left_out).count();
@@ -279,5 +301,28 @@ pub fn rfc3339(unix_ms: u64) -> Value {
     match time {
         Some(time) if unix_ms != 0 => time.to_string().into(),
         _ => Value::Null,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ppsw_spool::queue::example::message;
+
+    use super::*;
+
+    #[test]
+    fn internationalized_domain_is_listed_in_one_form() {
+        let to =
+            ["jörg@bücher.example", "team@Example.org"].map(|it| (it, RecipientState::Deferred));
+        let mut mail = message("s@bücher.example", &to, 1);
+        for (entry, address) in mail.recipients.iter_mut().zip(["jörg", "bo"]) {
+            entry.final_address = format!("{address}@xn--bcher-kva.example");
+        }
+        let item = item(&mail, 1, 1, None);
+        let text = item_lines(&item, 1, None);
+        let expected = "<s@xn--bcher-kva.example> deferred jörg@xn--bcher-kva.example \
+                        deferred team@Example.org deferred -> bo@xn--bcher-kva.example";
+        assert!(Vec::from_iter(text.split_whitespace()).join(" ").ends_with(expected), "{text}");
+        assert_eq!(item_json(&item)["recipients"][0]["address"], "jörg@bücher.example");
     }
 }

@@ -14,7 +14,7 @@ use ppsw_base::{
     units::{counted, millis},
 };
 use ppsw_control::{
-    listing::{address, item_json, item_lines, scheduler_state},
+    listing::{address, item_json, item_lines, other_members, scheduler_state, shown},
     report::{QueueGroups, Time},
     slowed::Slowed,
     state,
@@ -332,7 +332,7 @@ impl Message<'_> {
     fn write_arrival(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let item = self.0;
         let origin = item.origin.clone().unwrap_or_default();
-        writeln!(f, "  sender     <{}>", item.sender)?;
+        writeln!(f, "  sender     <{}>", shown(&item.sender))?;
         if !item.sent_by.is_empty() {
             writeln!(f, "  sent by    {}", item.sent_by)?;
         }
@@ -378,7 +378,7 @@ impl Message<'_> {
         }
         for recipient in &item.recipients {
             write_recipient(f, "  ", recipient)?;
-            for member in &recipient.members {
+            for member in other_members(recipient) {
                 write_recipient(f, "    -> ", member)?;
             }
         }
@@ -394,8 +394,8 @@ fn write_recipient(
 ) -> fmt::Result {
     let attempts = counted(recipient.attempts, "attempt");
     let held = if recipient.held { ", held by an operator" } else { "" };
-    writeln!(f, "{start}{} {}, {attempts}{held}", recipient.address, recipient.state)?;
-    if !recipient.last_error.is_empty() && recipient.members.is_empty() {
+    writeln!(f, "{start}{} {}, {attempts}{held}", shown(&recipient.address), recipient.state)?;
+    if !recipient.last_error.is_empty() && other_members(recipient).is_empty() {
         let label = if recipient.state == "delivered" { "earlier error: " } else { "" };
         writeln!(f, "{:indent$}{label}{}", "", recipient.last_error, indent = start.len() + 4)?;
     }

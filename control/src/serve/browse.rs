@@ -396,7 +396,7 @@ fn group_key(
         // Someone who abuses a stolen account can vary the sender, but not the login.
         Grouping::Sender if !user.is_empty() => (Condition::User, user.to_lowercase()),
         Grouping::Sender if sender.is_empty() => (Condition::Sender, "<>".to_owned()),
-        Grouping::Sender => (Condition::Sender, sender.to_lowercase()),
+        Grouping::Sender => (Condition::Sender, filter::comparable(sender)),
         Grouping::Reason => (Condition::Cause, cause.to_string()),
     })
 }

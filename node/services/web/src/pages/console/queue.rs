@@ -8,7 +8,7 @@ use axum::response::Response;
 use maud::{Html, html};
 use ppsw_base::units::{counted, format_size};
 use ppsw_control::{
-    listing::{members_of, scheduler_state},
+    listing::{members_of, other_members, scheduler_state, shown},
     report::{QueueGroup, QueueGroups},
 };
 use ppsw_interface::Pattern;
@@ -253,7 +253,7 @@ fn message_row(frame: &Frame, item: &QueueItem) -> Html {
         tr {
             td {
                 label { input type="checkbox" name="id" value=(item.id); code { (item.id) } }
-                div { (address(if item.sender.is_empty() { "<>" } else { &item.sender })) }
+                div { (address(&shown(if item.sender.is_empty() { "<>" } else { &item.sender }))) }
                 span.soft { @if !user.is_empty() { "user " bdi { (user) } " · " } (format_size(item.size)) }
                 span.soft { (time(item.received_ms)) }
             }
@@ -261,8 +261,10 @@ fn message_row(frame: &Frame, item: &QueueItem) -> Html {
                 @for recipient in &item.recipients {
                     @for member in members_of(recipient) {
                         div {
-                            "to " (address(&member.address))
-                            @if member.address != recipient.address { " through " (address(&recipient.address)) }
+                            "to " (address(&shown(&member.address)))
+                            @if member.address != recipient.address && !other_members(recipient).is_empty() {
+                                " through " (address(&shown(&recipient.address)))
+                            }
                         }
                         @if member.held {
                             span.soft { "held by an operator" }
