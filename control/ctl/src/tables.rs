@@ -604,6 +604,9 @@ impl fmt::Display for FileDiff<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { kind, path, added, removed, changed, shown } = self;
         writeln!(f, "{kind} {path}: {added} added, {removed} removed, {changed} changed")?;
+        if *kind == "changed" && added + removed + changed == 0 {
+            writeln!(f, "  Only line endings (see git's core.autocrlf), layout or order differ.")?;
+        }
         for EntryDiff { key, before, after } in shown {
             if let Some(value) = before {
                 writeln!(f, "  - {}", format!("{key} {value}").trim())?;

@@ -140,6 +140,10 @@ fn drift_is_found_and_repaired(admin: &Account, job: &Account) {
     job.run(0, "ppswctl policy diff active . --table insde");
     admin.run(0, "ppswctl tables reset inside");
     job.follow(0, DRIFT);
+
+    job.run(0, r"cp -r . ../windows; sed -i 's/$/\r/' ../windows/policy.kdl");
+    let drift = job.run(6, "ppswctl policy diff ../windows --exit-code");
+    assert!(drift.contains("Only line endings"), "{drift}");
 }
 
 fn job_reads_nothing(cluster: &Cluster, admin: &Account, job: &Account) {
