@@ -282,8 +282,11 @@ impl<'a> AddressResolver<'a> {
                     }));
                 }
                 // Without its code, a value that does not fit would be refused as an unknown address.
+                // A sender has other codes, which the rules choose.
                 RouterOutput::Final(RouteResult::Fail(why))
-                    if status == Status::BAD_SYNTAX && Status::split(&why).0.is_none() =>
+                    if status == Status::BAD_SYNTAX
+                        && !self.is_sender
+                        && Status::split(&why).0.is_none() =>
                 {
                     return Verified::No(format!("{status} {why}"));
                 }

@@ -74,7 +74,10 @@ async fn sender_that_cannot_be_verified_gets_the_code_of_its_fault() {
         ("x@nosuch.example.org", "550-5.1.8 "),
         ("x@no.tabled.example.org", "550-5.1.8 "),
         ("x@null.example.org", "550-5.7.27 "),
-        ("a=b@apps.example", "550-5.1.7 "),
+        (
+            "a=b@apps.example",
+            "550-5.1.8 Verification failed for <a=b@apps.example> | 550-5.1.8 \"a=b\"",
+        ),
         ("x@broken.example.org", "451-4.4.3 "),
     ] {
         let said = heard("require verify=\"sender\"", sender, "known@here.example").await;

@@ -25,7 +25,6 @@ const NO_NAME: Enhanced = Enhanced::new("5.7.25");
 struct VerificationCodes {
     mailbox: Enhanced,
     domain: Enhanced,
-    syntax: Enhanced,
     /// The domain accepts no mail (RFC 7505 §4).
     null_mx: Enhanced,
 }
@@ -33,14 +32,12 @@ struct VerificationCodes {
 const RECIPIENT_CODES: VerificationCodes = VerificationCodes {
     mailbox: Enhanced::new("5.1.1"),
     domain: Enhanced::new("5.1.2"),
-    syntax: Enhanced::new("5.1.3"),
     null_mx: Enhanced::new("5.1.10"),
 };
 
 const SENDER_CODES: VerificationCodes = VerificationCodes {
     mailbox: Enhanced::new("5.1.7"),
     domain: Enhanced::new("5.1.8"),
-    syntax: Enhanced::new("5.1.7"),
     null_mx: Enhanced::new("5.7.27"),
 };
 
@@ -52,8 +49,6 @@ impl VerificationCodes {
             self.mailbox
         } else if code == RECIPIENT_CODES.domain {
             self.domain
-        } else if code == RECIPIENT_CODES.syntax {
-            self.syntax
         } else if code == RECIPIENT_CODES.null_mx {
             self.null_mx
         } else {
