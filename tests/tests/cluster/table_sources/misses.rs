@@ -307,47 +307,6 @@ fn new_domain_gets_its_route_or_waits_for_a_usable_one() {
 }
 
 #[test]
-fn new_domain_is_left_out_while_the_source_of_routes_fails() {
-    let policy = r#"
-        domains "relay" { table "domains" }
-        personality "mx" name="mx.a.example"
-        acl "mx" { rcpt { require domains="+relay"; accept } }
-        routers { nexthop "out" transport="smtp" tables="transport" relayhost="[127.0.0.1]:1" }
-        transports { smtp "smtp" }"#;
-    let mut site = Site::with_policy(1, policy);
-    let sink = site.cluster.file.sink.smtp;
-    let route = format!("smtp:[{}]:{}", sink.ip(), sink.port());
-    site.set_rows("domains", "b.example\ngone.example\n");
-    site.set_rows("transport", &format!("b.example {route}\n"));
-    site.restart_with(&(site.file_source("domains") + &site.file_source("transport")));
-    site.refresh_all();
-    let has = |domain| site.cluster.ctl(&["tables", "get", "domains", domain]).0 == 0;
-    let refresh = || site.cluster.ctl(&["tables", "refresh", "domains"]);
-
-    fs::remove_file(site.rows("transport")).unwrap();
-    site.set_rows("domains", "b.example\nc.example\n");
-    assert_eq!(site.send(1, SENDER, "ben@c.example").code, 451);
-    let (code, said) = refresh();
-    assert!(code == 1 && said.contains("until the source of transport succeeds"), "{said}");
-    assert!(!has("c.example") && !has("gone.example"));
-    assert_eq!(site.send(1, SENDER, "ben@b.example").code, 250);
-
-    // The route comes with the domain, although only the domains were asked for.
-    site.set_rows("transport", &format!("b.example {route}\nc.example {route}\n"));
-    assert_eq!(refresh().0, 0);
-    assert_eq!(site.send(1, SENDER, "ben@c.example").code, 250);
-    site.wait_for_mail("ben@c.example");
-
-    // Without new keys, or with `--force`, the routes do not matter.
-    fs::remove_file(site.rows("transport")).unwrap();
-    site.set_rows("domains", "c.example\n");
-    assert_eq!(refresh().0, 0);
-    site.set_rows("domains", "c.example\nd.example\n");
-    assert_eq!(site.cluster.ctl(&["tables", "refresh", "domains", "--force"]).0, 0);
-    assert!(has("d.example"));
-}
-
-#[test]
 fn force_lets_one_run_shrink_or_empty_a_table() {
     let mut site = Site::start(1);
     let rows = |count| String::from_iter((0..count).map(|it| format!("k{it}\ta@x,\\r\\nb@x\\n\n")));

@@ -22,12 +22,6 @@ pub(super) enum UpdateError {
     /// The table has been changed so that mail for its old recipients waits.
     #[error("{0}\nIts recipients may have been removed, so their mail waits.")]
     RecipientsUnknown(OutputError),
-    /// The table has all other changes, unless it has never been loaded.
-    #[error(
-        "its new keys are left out until the source of {routes} succeeds, which may have their \
-         routes. To load them all the same, use\nppswctl tables refresh {table} --force"
-    )]
-    RoutesUnknown { routes: String, table: String },
     #[error(transparent)]
     Cluster(#[from] VersionError),
 }

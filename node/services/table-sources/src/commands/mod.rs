@@ -6,7 +6,6 @@ mod entries;
 mod error;
 mod ldif;
 mod printed;
-mod routes_first;
 mod run;
 mod skipped;
 mod templates;
@@ -169,9 +168,7 @@ impl Sources {
                     let why = error.to_string();
                     tracing::warn!(table, why, "a table cannot be updated");
                     match error {
-                        UpdateError::RecipientsUnknown(_) | UpdateError::RoutesUnknown { .. } => {
-                            (ProblemKind::MailWaits, why)
-                        }
+                        UpdateError::RecipientsUnknown(_) => (ProblemKind::MailWaits, why),
                         _ => (ProblemKind::UpdateFailed, why),
                     }
                 }
@@ -209,7 +206,6 @@ impl Sources {
     async fn update(
         &self,
         source: &TableSourceConfig,
-        runs: &SourceRuns,
         output: Printed,
         is_forced: bool,
     ) -> Result<(Skipped, ActivationOutcome), UpdateError> {
@@ -223,7 +219,6 @@ impl Sources {
             Err(error) => return Err(self.defer_if_in_doubt(source, error).await),
         };
 
-        self.load_routes_for(source, runs, &text, is_forced).await?;
         match self.replace(source, text, force).await {
             Ok(outcome) => Ok((skipped, outcome)),
             Err(VersionError::Refused { lines, forcible: true }) => Err(UpdateError::NeedsForce {
