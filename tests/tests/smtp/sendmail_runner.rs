@@ -208,7 +208,7 @@ fn serve(mut stream: &TcpStream, to_recipient: &str) -> bool {
 }
 
 #[test]
-fn silent_node_holds_up_no_message_and_is_asked_again_after_a_deferral() {
+fn silent_node_holds_up_no_message_and_is_asked_again_after_a_failure() {
     let nodes = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
     let addresses = nodes.each_ref().map(|node| node.local_addr().unwrap().to_string());
     let accept = |index: usize| {
@@ -219,7 +219,7 @@ fn silent_node_holds_up_no_message_and_is_asked_again_after_a_deferral() {
     let _runner = machine.pretend_runner();
     machine.save(&format!("address = {addresses:?}\nspool = {:?}\n", machine.path("spool")));
 
-    for (reply, is_taken) in [("250 ok", true), ("451 later", false)] {
+    for (reply, is_taken) in [("250 ok", true), ("451 later", false), ("550 no relaying", false)] {
         std::thread::scope(|scope| {
             let sending = scope.spawn(|| machine.send("x@example.org"));
             let (first, second) = (accept(0), accept(1));
@@ -236,4 +236,22 @@ fn silent_node_holds_up_no_message_and_is_asked_again_after_a_deferral() {
         assert!(nodes.iter().all(|node| node.accept().is_err()), "a node was asked once more");
         assert!(machine.mailq().contains("no mail waits"), "{}", machine.mailq());
     }
+}
+
+#[test]
+fn refusal_counts_once_the_earlier_node_has_failed() {
+    let node = TcpListener::bind("127.0.0.1:0").unwrap();
+    let addresses = [NOWHERE.to_owned(), node.local_addr().unwrap().to_string()];
+    let machine = Machine::new(NOWHERE);
+    let _runner = machine.pretend_runner();
+    machine.save(&format!("address = {addresses:?}\nspool = {:?}\n", machine.path("spool")));
+
+    node.set_nonblocking(true).unwrap();
+    std::thread::scope(|scope| {
+        let sending = scope.spawn(|| machine.send("x@example.org"));
+        let (stream, _) = wait_for("a connection", PATIENCE, || node.accept().ok());
+        assert!(!serve(&stream, "550 no such user"));
+        assert!(!sending.join().unwrap().status.success());
+    });
+    assert!(node.accept().is_err(), "the node was asked once more");
 }

@@ -3,6 +3,7 @@
 //! All recipients start as *waiting*. The nodes race for a session, in which the earlier ones have
 //! a head start. The winner gets an SMTP transaction, and accepts, refuses or defers each recipient.
 //! While recipients still wait, the other nodes race again, so only one at a time has the message.
+//! A refusal counts only if no earlier node is still untried.
 //!
 //! The first round has short time limits, so that *silent* nodes do not hold up the caller. With
 //! [`Patience::Long`], they then get a second round with long limits.
@@ -233,10 +234,24 @@ impl Handover<'_> {
     /// Tries the nodes while recipients wait, and returns what has become of each.
     async fn try_nodes(&self, nodes: &[String], results: &mut RecipientResults) -> Vec<Candidate> {
         let mut candidates = Vec::from_iter(nodes.iter().cloned().map(Candidate::new));
+        let mut racers_max = usize::MAX;
         while !results.waiting.is_empty() && candidates.iter().any(Candidate::is_untried) {
-            let untried = candidates.iter_mut().filter(|candidate| candidate.is_untried());
-            if let Ok((session, result)) = race(untried.map(|it| self.open_node(it))).await {
-                *result = Some(self.transact(session, results).await);
+            let untried = candidates.iter_mut().enumerate().filter(|(_, it)| it.is_untried());
+            let attempts = untried.take(racers_max).map(|(index, candidate)| async move {
+                self.open_node(candidate).await.map(|opened| (index, opened))
+            });
+            let Ok((index, (session, result))) = race(attempts).await else { continue };
+            let refused_count = results.refused.len();
+            *result = Some(self.transact(session, results).await);
+
+            // A node that has only been overtaken may accept what this one refuses, as a fallback
+            // with another policy may. So the nodes are now asked in their order.
+            let has_overtaken = candidates[..index].iter().any(Candidate::is_untried);
+            if has_overtaken && results.refused.len() > refused_count {
+                let refused = results.refused.drain(refused_count..);
+                results.waiting.extend(refused.map(|refusal| refusal.address));
+                candidates[index].addresses = None;
+                racers_max = 1;
             }
         }
 
