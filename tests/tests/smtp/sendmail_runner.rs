@@ -249,9 +249,10 @@ fn refusal_counts_once_the_earlier_node_has_failed() {
     node.set_nonblocking(true).unwrap();
     std::thread::scope(|scope| {
         let sending = scope.spawn(|| machine.send("x@example.org"));
-        let (stream, _) = wait_for("a connection", PATIENCE, || node.accept().ok());
-        assert!(!serve(&stream, "550 no such user"));
-        assert!(!sending.join().unwrap().status.success());
+        let accept = || wait_for("a connection", PATIENCE, || node.accept().ok()).0;
+        assert!(!serve(&accept(), "550 no such user"));
+        // This takes the bounce. If it were the message again, the program would succeed.
+        assert!(serve(&accept(), "250 ok"));
+        assert_eq!(sending.join().unwrap().status.code(), Some(69));
     });
-    assert!(node.accept().is_err(), "the node was asked once more");
 }
