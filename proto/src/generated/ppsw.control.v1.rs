@@ -5600,7 +5600,7 @@ pub struct RouteDestination {
     /// The program of a pipe, and its arguments.
     #[prost(string, repeated, tag = "4")]
     pub command: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What the transport adds to the mail to which an option applies.
+    /// The options by which the transport changes mail, such as a banner.
     #[prost(message, repeated, tag = "5")]
     pub changes: ::prost::alloc::vec::Vec<RouteChange>,
 }

@@ -31,7 +31,7 @@ pub struct KeyRing {
     missing: Option<MissingSecrets>,
 }
 
-/// What a node knows about the cluster's secrets before it has decrypted them.
+/// The state of a node that has not decrypted the cluster's secrets yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MissingSecrets {
     pub may_have_signing_keys: bool,
