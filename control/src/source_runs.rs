@@ -10,7 +10,8 @@
 //!
 //! A new key often comes with entries in other tables, such as its route, whose absence refuses
 //! nothing. So if a run for a miss changes its table, the other sources with `refresh_on_miss`
-//! *follow* it with a run of their own.
+//! *follow* it with a run of their own. The sources of routes cannot be left until then, because any
+//! mail may use the key at once. They [run ahead](SourceRuns::run_ahead) of its activation.
 
 use std::{
     collections::HashMap,
@@ -48,21 +49,21 @@ pub struct SourceRuns {
     table: String,
     refreshes_on_miss: bool,
     state: watch::Sender<State>,
-    /// The states of the other sources with `refresh_on_miss`.
-    followers: Vec<watch::Sender<State>>,
+    /// The other sources with `refresh_on_miss`.
+    followers: Vec<Self>,
 }
 
 #[derive(Default)]
 struct State {
     /// The time of the latest miss.
     missed: Option<Instant>,
-    /// The time of the latest request by an operator, which does not wait for the pause.
+    /// The time of the latest request that does not wait for the pause, such as an operator's.
     ordered: Option<Instant>,
     /// The time of an order with `--force`. It lapses with the request, so that it cannot apply to a
     /// much later run.
     forced: Weak<Instant>,
-    /// The time at which a miss has last changed another table. The run for this is not followed in
-    /// turn, or two sources whose outputs always differ would never rest.
+    /// The start of the last run for a miss that has changed another table. The run for this is not
+    /// followed in turn, or two sources whose outputs always differ would never rest.
     follows: Option<Instant>,
     /// The end of the last run that has changed the table.
     changed: Option<Instant>,
@@ -106,9 +107,28 @@ impl SourceRuns {
         refreshing.retain(|it| it.refreshes_on_miss);
         for source in &mut all {
             let others = refreshing.iter().filter(|it| it.table != source.table);
-            source.followers = others.map(|it| it.state.clone()).collect();
+            source.followers = others.cloned().collect();
         }
         all
+    }
+
+    #[must_use]
+    pub fn table(&self) -> &str {
+        &self.table
+    }
+
+    /// Returns the other sources with `refresh_on_miss`.
+    #[must_use]
+    pub fn followers(&self) -> &[Self] {
+        &self.followers
+    }
+
+    /// Orders a run for the sake of another source, and waits for its end. It needs no pause of its
+    /// own, because the wait lengthens the run of the other source, and so its pause.
+    pub async fn run_ahead(&self) {
+        let now = Instant::now();
+        self.request(|state| state.ordered = Some(now));
+        self.result_since(now).await;
     }
 
     /// Whether the run that has begun at this time must skip the guard against large losses.
@@ -146,7 +166,7 @@ impl SourceRuns {
         });
         if was_for_miss && change.is_some() {
             for follower in &self.followers {
-                follower.send_modify(|state| state.follows = change);
+                follower.state.send_modify(|state| state.follows = state.follows.max(Some(began)));
             }
         }
     }

@@ -307,6 +307,48 @@ fn new_domain_gets_its_route_or_waits_for_a_usable_one() {
 }
 
 #[test]
+fn new_domain_is_loaded_after_its_route() {
+    let policy = r#"
+        domains "relay" { table "domains" }
+        personality "mx" name="mx.a.example"
+        acl "mx" { rcpt { require domains="+relay"; accept } }
+        routers { nexthop "out" transport="smtp" tables="transport" relayhost="[127.0.0.1]:1" }
+        transports { smtp "smtp" }"#;
+    let mut site = Site::with_policy(1, policy);
+    let sink = site.cluster.file.sink.smtp;
+    let route = format!("smtp:[{}]:{}", sink.ip(), sink.port());
+    site.set_rows("domains", "b.example\ngone.example\n");
+    site.set_rows("transport", &format!("b.example {route}\n"));
+    let slow = format!("sleep 3; cat {}", site.rows("transport").display());
+    site.restart_with(&(site.file_source("domains") + &site.source("transport", &slow)));
+    site.refresh_all();
+    let has = |table, key| site.cluster.ctl(&["tables", "get", table, key]).0 == 0;
+
+    // The route comes first, although its source is slower, and only the domains were asked for.
+    site.set_rows("domains", "b.example\ngone.example\nc.example\n");
+    site.set_rows("transport", &format!("b.example {route}\nc.example {route}\n"));
+    thread::scope(|scope| {
+        scope.spawn(|| site.cluster.ctl_json(&["tables", "refresh", "domains"]));
+        wait_for("the domain", PATIENCE, || has("domains", "c.example").then_some(()));
+        assert!(has("transport", "c.example"));
+    });
+    assert_eq!(site.send(1, SENDER, "ben@c.example").code, 250);
+    site.wait_for_mail("ben@c.example");
+
+    // Without new keys, the routes are not needed.
+    let runs = site.runs("transport");
+    site.set_rows("domains", "b.example\nc.example\n");
+    site.cluster.ctl_json(&["tables", "refresh", "domains"]);
+    assert!(!has("domains", "gone.example") && site.runs("transport") == runs);
+
+    // A failure of the routes withholds no key, which might be one of a blocklist.
+    fs::remove_file(site.rows("transport")).unwrap();
+    site.set_rows("domains", "c.example\nd.example\n");
+    site.cluster.ctl_json(&["tables", "refresh", "domains"]);
+    assert!(has("domains", "d.example") && !has("domains", "b.example"));
+}
+
+#[test]
 fn force_lets_one_run_shrink_or_empty_a_table() {
     let mut site = Site::start(1);
     let rows = |count| String::from_iter((0..count).map(|it| format!("k{it}\ta@x,\\r\\nb@x\\n\n")));

@@ -14,6 +14,24 @@ use super::{
 };
 use crate::{language::list::Subject, rewrite::AddressPlace, tables::Misses};
 
+impl Routes<'_> {
+    /// Returns the position of the first router that finds hosts in a table.
+    #[must_use]
+    pub fn first_router_with_hosts_in(self, table: &str) -> Option<usize> {
+        let table = table.strip_prefix("tables/").unwrap_or(table);
+        self.routing.routers.iter().position(|router| match &router.action {
+            Action::Manual { route, .. } => route.table_names().contains(&table),
+            Action::NextHop(it) => {
+                let searches =
+                    [&it.routes, &it.sender_transports, &it.sender_relayhosts, &it.tls_levels];
+                let mut names = searches.into_iter().flatten().flat_map(|search| &search.tables);
+                names.any(|name| **name == *table)
+            }
+            _ => false,
+        })
+    }
+}
+
 impl AddressResolver<'_> {
     /// Asks the routers about an address, and passes on the misses that could change the results.
     pub(super) async fn step_with_sources(

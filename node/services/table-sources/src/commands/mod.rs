@@ -6,6 +6,7 @@ mod entries;
 mod error;
 mod ldif;
 mod printed;
+mod routes_first;
 mod run;
 mod skipped;
 mod templates;
@@ -206,6 +207,7 @@ impl Sources {
     async fn update(
         &self,
         source: &TableSourceConfig,
+        runs: &SourceRuns,
         output: Printed,
         is_forced: bool,
     ) -> Result<(Skipped, ActivationOutcome), UpdateError> {
@@ -219,6 +221,7 @@ impl Sources {
             Err(error) => return Err(self.defer_if_in_doubt(source, error).await),
         };
 
+        self.load_routes_for(source, runs, &text).await?;
         match self.replace(source, text, force).await {
             Ok(outcome) => Ok((skipped, outcome)),
             Err(VersionError::Refused { lines, forcible: true }) => Err(UpdateError::NeedsForce {

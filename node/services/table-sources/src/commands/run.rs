@@ -68,9 +68,9 @@ impl Sources {
         let updated = match command::run(&source.command).await {
             Ok(output) if runs.is_forced(began) => {
                 *last = None;
-                Arc::new(self.update(source, output, true).await)
+                Arc::new(self.update(source, runs, output, true).await)
             }
-            Ok(output) => self.update_unless_repeated(source, output, last).await,
+            Ok(output) => self.update_unless_repeated(source, runs, output, last).await,
             Err(error) => Arc::new(Err(error.into())),
         };
         runs.record(began, describe(&source.table, &updated));
@@ -80,6 +80,7 @@ impl Sources {
     async fn update_unless_repeated(
         &self,
         source: &TableSourceConfig,
+        runs: &SourceRuns,
         output: Printed,
         last: &mut Option<LastOutput>,
     ) -> Updated {
@@ -96,7 +97,7 @@ impl Sources {
             return Arc::clone(&last.updated);
         }
 
-        let updated = Arc::new(self.update(source, output, false).await);
+        let updated = Arc::new(self.update(source, runs, output, false).await);
         let may_differ_next_time = matches!(
             *updated,
             Ok((_, ActivationOutcome::Activated(_)))
