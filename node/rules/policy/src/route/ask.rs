@@ -100,6 +100,11 @@ pub(super) fn fails(Wording(text): Wording) -> RouterOutcome {
     RouterOutcome::Fail(if text.is_empty() { UNROUTEABLE.to_owned() } else { text })
 }
 
+/// Defers an address whose entry is `:defer:`.
+fn defers(router: &Router) -> RouterOutcome {
+    RouterOutcome::Defer(format!("4.3.5 the table of router {} says `:defer:`", router.name))
+}
+
 /// Returns the table that a template names. A value that does not fit names none.
 fn table_name(name: &Template<TableName>, view: &View<'_>) -> Option<String> {
     Some(name.value(view)?.ok()?.0)
@@ -275,8 +280,7 @@ impl AddressResolver<'_> {
                     _ => return declines("a table has no such entry"),
                 };
                 if route.defers() {
-                    let why = format!("4.3.5 the table of router {} says `:defer:`", router.name);
-                    return RouterOutcome::Defer(why);
+                    return defers(router);
                 }
                 let hosts = Vec::from_iter(route.open_names.iter().map(|it| (Chosen::Host, it)));
                 if let Some(outcome) = self.guard(router, view, *transport, &hosts) {
@@ -396,6 +400,7 @@ impl AddressResolver<'_> {
                 self.redirect_to_addresses(router, view, taken, &new)
             }
             Some(Ok(Redirection::Blackhole)) => self.discarded(router, view),
+            Some(Ok(Redirection::Defer)) => defers(router),
             Some(Ok(Redirection::Fail(text))) if allow_fail => fails(text),
             Some(Ok(Redirection::Fail(_) | Redirection::Forbidden(_))) => {
                 // The entry has something that this router does not allow, such as a pipe or a

@@ -107,10 +107,9 @@ impl Routes<'_> {
             || uses.iter().any(|(_, usage)| matches!(usage, TableUse::Redirects { .. }))
     }
 
-    /// Whether a `manualroute` router makes its routes from the map at a path.
-    pub(crate) fn has_manual_routes(&self, path: &str) -> bool {
-        let uses = self.routers_using(path.strip_prefix("tables/").unwrap_or(path), NO_DOMAIN);
-        uses.iter().any(|(router, _)| matches!(router.action, Action::Manual { .. }))
+    /// Whether a router makes its addresses or routes from the map at a path, and so obeys `:defer:`.
+    pub(crate) fn obeys_defer(&self, path: &str) -> bool {
+        !self.routers_using(path.strip_prefix("tables/").unwrap_or(path), NO_DOMAIN).is_empty()
     }
 
     /// Finds errors in the tables whose paths `is_selected` selects.

@@ -54,6 +54,8 @@ pub(crate) enum Redirection {
     Addresses(Vec<NewAddress>),
     Fail(Wording),
     Blackhole,
+    /// A table has supplied [`DEFER`] for the data, or for a part of it.
+    Defer,
     /// This item is not allowed.
     Forbidden(String),
 }
@@ -86,7 +88,7 @@ impl Redirection {
             }
             Self::Fail(Wording(text)) => Vec::from_iter(Item::Fail(text).fault(allow_fail)),
             Self::Forbidden(text) => Vec::from_iter(Item::Forbidden(text).fault(allow_fail)),
-            Self::Blackhole => Vec::new(),
+            Self::Blackhole | Self::Defer => Vec::new(),
         }
     }
 }
@@ -96,6 +98,11 @@ impl Meaning for Redirection {
         // Client input must not be able to spell `:blackhole:`.
         if data.has_only_empty_values() && is_blackhole(data.shown()) {
             return Ok(Self::Blackhole);
+        }
+        // The text after `:fail:` may mention it.
+        let has_defer = data.runs().any(|run| run.origin.is_none() && run.text.contains(DEFER));
+        if has_defer && !parts(data).iter().any(|part| matches!(part, Part::Fail(_))) {
+            return Ok(Self::Defer);
         }
         Self::of_parts(parts(data))
     }

@@ -194,11 +194,12 @@ mod tests {
             redirect "virtual" to="{table:virtual:{local_part}}"
             aliases "postfix" tables="postfix"
             redirect "copies" to="{table:copies:{local_part}}, archive@x.example"
+            redirect "homes" to="{local_part}@{table:homes:{local_part}}"
             manualroute "routes" route="{table:routes:{domain}}" transport="smtp"
         }
         transports { smtp "smtp" }"#;
 
-    const ACTIVE: [(&str, &str); 11] = [
+    const ACTIVE: [(&str, &str); 12] = [
         (POLICY, RULES),
         ("tables/virtual", "kept old@x.example\ngone old@x.example\n"),
         ("tables/access", "kept REJECT\ngone REJECT\n"),
@@ -206,6 +207,7 @@ mod tests {
         ("lists/all/members", "a@x\nb@x\nc@x\nd@x\ne@x\n"),
         ("users/passwd", "carl $6$a$b\n"),
         ("tables/postfix", ""),
+        ("tables/homes", ""),
         ("tables/routes", "kept old.example\n"),
         ("tables/copies", "kept old@x.example\n"),
         ("tables/plain", "kept old\n"),
@@ -302,6 +304,12 @@ mod tests {
     fn key_keeps_its_recipients_where_it_cannot_defer() {
         let loaded = load("copies", "", b"kept a@@x\nnew b@x\n");
         assert_eq!(loaded, Ok(("kept=old@x.example new=b@x".to_owned(), 1)));
+    }
+
+    #[test]
+    fn new_key_with_a_bad_part_of_an_address_defers_its_mail() {
+        let loaded = load("homes", "", b"good x.example\nnew bad..example\n");
+        assert_eq!(loaded, Ok(("good=x.example new=:defer:".to_owned(), 1)));
     }
 
     #[test]

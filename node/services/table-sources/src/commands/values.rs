@@ -6,8 +6,8 @@
 //! A key without any good value still exists in the source, so mail for it must not bounce. It gets
 //! a *stand-in*. For recipients that is `:defer:`, because the previous ones may have been removed.
 //! For anything else, and where the policy's use of the table does not allow `:defer:`, it is the
-//! previous value. A new key gets `retry:` in a transport table, and `:defer:` in the table of a
-//! `manualroute` router, because the default route may bounce its mail.
+//! previous value. A new key gets `retry:` in a transport table, and `:defer:` in any other table
+//! from which a router makes routes or addresses, because the next router may bounce its mail.
 
 use std::borrow::Cow;
 
@@ -46,7 +46,7 @@ struct Checker<'a> {
     table: Table<'a>,
     /// Whether a value is a list of addresses, each of which counts by itself.
     has_recipients: bool,
-    has_manual_routes: bool,
+    obeys_defer: bool,
     skipped: &'a mut Skipped,
 }
 
@@ -64,9 +64,9 @@ pub(super) fn usable(
     let sample = entries.iter().find(|entry| is_readable_key(&entry.key));
     let has_recipients = kind == Kind::List
         || sample.is_some_and(|entry| configuration.has_recipients(path, &entry.key));
-    let has_manual_routes = !has_recipients
-        && sample.is_some_and(|entry| configuration.has_manual_routes(path, &entry.key));
-    let mut checker = Checker { table, has_recipients, has_manual_routes, skipped };
+    let obeys_defer =
+        !has_recipients && sample.is_some_and(|entry| configuration.obeys_defer(path, &entry.key));
+    let mut checker = Checker { table, has_recipients, obeys_defer, skipped };
     entries.retain_mut(|entry| checker.prepare(entry));
 
     for _ in 0..CHECKS_MAX {
@@ -144,7 +144,7 @@ impl Checker<'_> {
             // Each of the rows is a route that the source has chosen, so the mail need not wait.
             let Table { configuration, name, .. } = self.table;
             let previous = configuration.tables().get(name, &entry.key);
-            let lacks_route = self.has_manual_routes && previous.is_none_or(|it| it == DEFER);
+            let lacks_route = self.obeys_defer && previous.is_none_or(|it| it == DEFER);
             if !lacks_route && self.stand_in(entry) {
                 return true;
             }
@@ -257,7 +257,7 @@ impl Checker<'_> {
             [previous.and(Some("*")), None]
         } else if configuration.has_transports(name) {
             [previous, Some(RETRY)]
-        } else if self.has_manual_routes {
+        } else if self.obeys_defer {
             [previous, Some(DEFER)]
         } else {
             [previous, None]

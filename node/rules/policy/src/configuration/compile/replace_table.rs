@@ -47,10 +47,11 @@ impl Configuration {
         self.with_sample(path, key).is_some_and(|it| it.routes().has_recipients(path))
     }
 
-    /// Like [`Self::has_recipients`], for the routes of a `manualroute` router.
+    /// Like [`Self::has_recipients`], for any values from which a `redirect` or `manualroute` router
+    /// makes its addresses or routes.
     #[must_use]
-    pub fn has_manual_routes(&self, path: &str, key: &str) -> bool {
-        self.with_sample(path, key).is_some_and(|it| it.routes().has_manual_routes(path))
+    pub fn obeys_defer(&self, path: &str, key: &str) -> bool {
+        self.with_sample(path, key).is_some_and(|it| it.routes().obeys_defer(path))
     }
 
     fn with_sample(&self, path: &str, key: &str) -> Option<Self> {
@@ -116,6 +117,8 @@ mod tests {
             aliases "postfix" tables="postfix"
             manualroute "whole" route="{table:whole:{local_part}}" transport="smtp" pass-on-timeout=#true
             manualroute "part" route="{table:part:{local_part}}.x.example:26" transport="smtp"
+            redirect "domain" to="{local_part}@{table:home:{local_part}}"
+            redirect "local" to="other@x.example, x.{table:name:{local_part}}@y.example"
         }
         transports { smtp "smtp" }"#;
         let files = [
@@ -124,14 +127,16 @@ mod tests {
             ("tables/postfix", "b@x.example :defer:\n"),
             ("tables/whole", "c :defer:\n"),
             ("tables/part", "d :defer:\n"),
+            ("tables/home", "e :defer:\n"),
+            ("tables/name", "f :defer:\n"),
         ];
         let files = files.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec())).into();
         assert_eq!(crate::configuration::check::review::faults_of(&files), []);
         let configuration = Configuration::from_files(&files).unwrap();
         let context = MessageContext::default();
-        for address in ["a@x.example", "b@x.example", "c@x.example", "d@x.example"] {
+        for address in ('a'..='f').map(|local| format!("{local}@x.example")) {
             let found =
-                route(configuration.routes(), &FixedDns::default(), &context, address).await;
+                route(configuration.routes(), &FixedDns::default(), &context, &address).await;
             assert!(matches!(found[0].result, RouteResult::Defer(_)), "{found:?}");
         }
         for (table, expected) in [("exim", true), ("postfix", true), ("other", false)] {
