@@ -178,6 +178,8 @@ pub(crate) async fn verify_for(
 #[cfg(test)]
 mod golden;
 #[cfg(test)]
+mod list_loop_tests;
+#[cfg(test)]
 mod search_list_tests;
 #[cfg(test)]
 mod slot_tests;

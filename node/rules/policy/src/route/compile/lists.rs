@@ -109,8 +109,12 @@ impl Builder<'_, '_> {
         let prefixes = vec![Prefix::parse(OWNER_PREFIX)];
         owner.affix = Some(Affix { prefixes, suffixes: Vec::new(), optional: false });
 
-        let managers =
+        let mut managers =
             self.expansion_router("_managers", &PEOPLE, MANAGERS, "postmaster@{domain}")?;
+
+        for router in [&mut moderators, &mut owner, &mut managers] {
+            router.omits_ancestors = true;
+        }
 
         let mut commands = self.router("_commands", self.deliver_to_list_program());
         commands.affix = Some(with_suffixes(&COMMANDS));
