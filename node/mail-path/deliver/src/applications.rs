@@ -118,6 +118,7 @@ fn own_route(
         errors_to: None,
         result,
         status,
+        missing_hop: None,
     }])
 }
 

@@ -152,6 +152,7 @@ impl TlsPolicySources<'_> {
         let result = RouteResult::Deliver(Box::new(destination));
         let parents = Vec::new();
         let target = Target {
+            missing_hop: None,
             address,
             copy: None,
             is_blind: false,

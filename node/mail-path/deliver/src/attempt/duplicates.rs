@@ -67,6 +67,7 @@ pub(super) async fn defer_parked(
     for delivery in &mut plan.deliveries {
         let taken = delivery.addresses.extract_if(.., |it| keys.contains(&it.normalised_key()));
         plan.unsent.extend(taken.map(|address| UnsentAddress {
+            missing_hop: None,
             address,
             text: PARKED_TEXT.to_owned(),
             decision: UnsentReason::Deferred(None),

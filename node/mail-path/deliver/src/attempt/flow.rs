@@ -295,10 +295,13 @@ impl AttemptContext<'_> {
         &self,
         destination: Option<&Destination>,
         result: &AddressResult,
-        mut blame: Blame,
+        blame: Blame,
     ) -> Box<Obstacle> {
+        self.obstacle_at(next_hop_of(self.routing, destination, &result.address), result, blame)
+    }
+
+    fn obstacle_at(&self, hop: NextHop, result: &AddressResult, mut blame: Blame) -> Box<Obstacle> {
         let address = &result.address;
-        let hop = next_hop_of(self.routing, destination, address);
         // Any computer in our domains may be turned off, but not one that has our users' mailboxes.
         if (hop.kind, blame) == (HopKind::OwnDomain, Blame::Hop)
             && is_known_mailbox(self.message, self.routing, address)
@@ -319,10 +322,18 @@ impl AttemptContext<'_> {
     }
 
     /// Describes the deferral of an address for which routing has found no server.
-    pub(super) fn routing_obstacle(&self, result: &AddressResult) -> Option<Box<Obstacle>> {
+    pub(super) fn routing_obstacle(
+        &self,
+        result: &AddressResult,
+        missing_hop: Option<&str>,
+    ) -> Option<Box<Obstacle>> {
         // Mail for somebody who has left is meant to wait.
         if result.status == Status::OWNER_CHANGED {
             return None;
+        }
+        if let Some(name) = missing_hop {
+            let hop = NextHop { kind: HopKind::Named, name: name.to_owned() };
+            return Some(self.obstacle_at(hop, result, Blame::Hop));
         }
         let blame = if result.status == Status::DIRECTORY { Blame::Hop } else { Blame::Mailbox };
         Some(self.obstacle(None, result, blame))

@@ -231,6 +231,7 @@ fn fail_addresses(message: &QueuedMessage, plan: &mut Plan, looping: &BTreeSet<&
             address.is_blind = !needs_bounce;
             let text = format!("mail forwarding loop: the message has already passed {recipient}");
             unsent.push(UnsentAddress {
+                missing_hop: None,
                 address,
                 text,
                 decision: UnsentReason::Failed(Some(Status::LOOP)),

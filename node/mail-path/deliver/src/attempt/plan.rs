@@ -191,13 +191,15 @@ pub(crate) struct UnsentAddress {
     pub(crate) address: Address,
     pub(crate) text: String,
     pub(crate) decision: UnsentReason,
+    /// See [`Target::missing_hop`].
+    pub(crate) missing_hop: Option<String>,
 }
 
 impl UnsentAddress {
     /// Takes the status code for `reason` from the beginning of `text`, if there is one.
     fn new(address: Address, text: &str, reason: fn(Option<Status>) -> UnsentReason) -> Self {
         let (status, text) = Status::split(text);
-        Self { address, text: text.to_owned(), decision: reason(status) }
+        Self { address, text: text.to_owned(), decision: reason(status), missing_hop: None }
     }
 }
 
@@ -239,6 +241,7 @@ impl Plan {
         &mut self,
         address: Address,
         route: RouteResult,
+        missing_hop: Option<String>,
     ) -> Option<(Box<Destination>, Address)> {
         if !is_sendable(&address.rcpt.address) || !is_sendable(&address.return_path) {
             let why = "the address cannot be written in SMTP";
@@ -249,7 +252,10 @@ impl Plan {
         let unsent = match route {
             RouteResult::Deliver(destination) => return Some((destination, address)),
             RouteResult::Fail(text) => UnsentAddress::new(address, &text, UnsentReason::Failed),
-            RouteResult::Defer(text) => UnsentAddress::new(address, &text, UnsentReason::Deferred),
+            RouteResult::Defer(text) => UnsentAddress {
+                missing_hop,
+                ..UnsentAddress::new(address, &text, UnsentReason::Deferred)
+            },
             // `Expansions::absorb` has already taken all expansions.
             RouteResult::Expand(_) => return None,
         };
@@ -330,7 +336,7 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
             }
 
             let return_path = return_path(message, recipient_index, &target);
-            let Some(target) = expansions.absorb(
+            let Some(mut target) = expansions.absorb(
                 recipient_index,
                 target,
                 success_recipient.is_some(),
@@ -339,10 +345,13 @@ pub(crate) async fn plan(message: &QueuedMessage, routing: &dyn Routing, routed:
                 continue;
             };
 
+            let missing_hop = target.missing_hop.take();
             let (address, result) =
                 planned_address(next_hop_dsn, target, key, return_path, success_recipient);
             let address = Address { alias_size, schedule, ..address };
-            let Some((destination, mut address)) = plan.keep_if_unsent(address, result) else {
+            let Some((destination, mut address)) =
+                plan.keep_if_unsent(address, result, missing_hop)
+            else {
                 continue;
             };
             // A content filter returns the message to this node, which then routes it again. The
@@ -590,6 +599,7 @@ impl<'a> Expansions<'a> {
                 errors_to: from.errors_to,
                 result: RouteResult::Defer(format!("{} {why}", Status::LIST)),
                 status: Some(Status::LIST),
+                missing_hop: None,
             }),
         }
     }

@@ -404,7 +404,7 @@ fn unsent_results(attempted: &AttemptContext<'_>, plan: &Plan) -> Vec<AddressRes
         let mut result = AddressResult::from_decision(unsent.address.clone(), decision);
         result.grace_revision = attempted.grace_revision_for(result.reason);
         if matches!(unsent.decision, UnsentReason::Deferred(_)) {
-            result.obstacle = attempted.routing_obstacle(&result);
+            result.obstacle = attempted.routing_obstacle(&result, unsent.missing_hop.as_deref());
         }
         results.push(AddressResult { began: Some(plan.routed_at), ..result });
     }

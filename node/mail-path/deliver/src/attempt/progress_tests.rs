@@ -37,6 +37,7 @@ impl Routing for Always {
             errors_to: None,
             result: self.0.clone(),
             status: None,
+            missing_hop: None,
         };
         numbers.iter().map(|number| vec![target(number)]).collect()
     }

@@ -147,7 +147,7 @@ pub(crate) fn defer_suspended(context: &DeliveryContext, plan: &mut Plan) {
             match suspension(&rules, &delivery.destination, &address, now) {
                 Some(Suspension { rule, text, until }) => {
                     let decision = UnsentReason::Suspended { rule, until };
-                    unsent.push(UnsentAddress { address, text, decision });
+                    unsent.push(UnsentAddress { address, text, decision, missing_hop: None });
                 }
                 None => delivery.addresses.push(address),
             }

@@ -416,6 +416,7 @@ pub(super) fn target(address: &str, result: RouteResult) -> Target {
         errors_to: None,
         result,
         status: None,
+        missing_hop: None,
     }
 }
 

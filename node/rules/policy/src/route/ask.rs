@@ -26,6 +26,7 @@ use super::{
     address::{Address, Ancestor, View},
     destination::{Destination, Host, LongLines, Program, Protocol, Tls},
     hosts::{HostOutcome, RouteOptions, Search},
+    manual_route::ManualRoute,
     notes::Lookups,
     redirect::Redirection,
     resolver::AddressResolver,
@@ -55,6 +56,11 @@ pub(super) enum RouterOutcome {
     Take(RouterOutput),
     Fail(String),
     Defer(String),
+    /// Like `Defer`, because a next hop that the policy names was not found.
+    MissingHop {
+        name: String,
+        why: String,
+    },
     /// The next router is asked, except after `no-more`.
     Decline {
         why: Cow<'static, str>,
@@ -63,6 +69,18 @@ pub(super) enum RouterOutcome {
     },
     /// The next router is asked, or the one in `pass-router`.
     Pass(String),
+}
+
+impl RouterOutcome {
+    /// Notes that this is the outcome of a search for the hosts of a named hop, if there is one.
+    pub(super) fn for_hop(self, name: Option<&str>) -> Self {
+        match (self, name) {
+            (Self::Defer(why), Some(name)) => {
+                Self::MissingHop { name: name.trim_end_matches('.').to_ascii_lowercase(), why }
+            }
+            (outcome, _) => outcome,
+        }
+    }
 }
 
 /// The new addresses or the final result that a router makes from an address.
@@ -303,7 +321,7 @@ impl AddressResolver<'_> {
                 {
                     to.has_fixed_route = route.open_names.is_empty();
                 }
-                outcome
+                outcome.for_hop(route.fixed_name())
             }
             Action::Dns(options) => {
                 if let Some(outcome) = self.guard(router, view, options.transport, &[]) {
@@ -335,7 +353,9 @@ impl AddressResolver<'_> {
                     return outcome;
                 }
                 let found = self.hosts_of_transport(*transport, view).await;
+                let hosts = self.routes.routing.transports[*transport].hosts.as_ref();
                 self.outcome_for_hosts(router, Some(*transport), view, taken, found)
+                    .for_hop(hosts.and_then(ManualRoute::fixed_name))
             }
         }
     }

@@ -74,6 +74,13 @@ impl ManualRoute {
         Cow::Owned(format!("{} {namings:?}", self.text))
     }
 
+    /// Returns its first host or domain, unless a client has had a say in the route.
+    pub(super) fn fixed_name(&self) -> Option<&str> {
+        let first = self.words.first().filter(|_| self.open_names.is_empty())?;
+        let (RouteTarget::Host(name, _) | RouteTarget::Domain(name)) = first.target.as_ref()?;
+        Some(name)
+    }
+
     pub(super) fn is_blank(&self) -> bool {
         self.text.trim().is_empty()
     }

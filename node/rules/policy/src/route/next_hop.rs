@@ -166,7 +166,10 @@ impl AddressResolver<'_> {
         if let RouterOutcome::Take(RouterOutput::Final(RouteResult::Deliver(to))) = &mut outcome {
             apply_tls(to, &policies, domain);
         }
-        outcome
+        outcome.for_hop(match hops.first() {
+            Some(hop) => Some(&*hop.host).filter(|host| hop.open_name.is_none() && *host != domain),
+            None => transport.hosts.as_ref().and_then(ManualRoute::fixed_name),
+        })
     }
 
     /// Whether the tables send an address to the transport `error`.

@@ -42,6 +42,10 @@ pub(super) fn status_of(router: &Router, outcome: RouterOutcome) -> (RouterOutco
             let (why, status) = split_status(why.into(), default);
             (RouterOutcome::Defer(why.into_owned()), status)
         }
+        RouterOutcome::MissingHop { name, why } => {
+            let (why, status) = split_status(why.into(), Status::DIRECTORY);
+            (RouterOutcome::MissingHop { name, why: why.into_owned() }, status)
+        }
         RouterOutcome::Decline { why, is_for_sender } => {
             let default = if is_for_sender { Status::UNROUTEABLE } else { Status::BAD_DOMAIN };
             let (why, status) = split_status(why, default);

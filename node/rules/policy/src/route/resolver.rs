@@ -119,13 +119,16 @@ pub(super) struct StepResult {
     pub(super) output: RouterOutput,
     /// Status code of the reason, if the address cannot be delivered.
     status: Status,
+    /// See [`Target::missing_hop`].
+    missing_hop: Option<String>,
 }
 
 impl StepResult {
     /// Returns a final result that does not come from a router.
     pub(super) fn unrouted(address: &Address, result: RouteResult, status: Status) -> Self {
         let output = RouterOutput::Final(result);
-        Self { copy_router: None, errors_to: address.errors_to.clone(), output, status }
+        let errors_to = address.errors_to.clone();
+        Self { copy_router: None, errors_to, output, status, missing_hop: None }
     }
 
     pub(super) const fn is_failure(&self) -> bool {
@@ -351,7 +354,7 @@ impl<'a> AddressResolver<'a> {
             level = Vec::new();
             for RoutedAddress { address, results, tried } in routed {
                 let step = add_trace_step(steps.as_deref_mut(), &address, tried);
-                for StepResult { copy_router, errors_to, output, status } in results {
+                for StepResult { copy_router, errors_to, output, status, missing_hop } in results {
                     let blind_router = self.blind_router_of(&address, copy_router);
                     match output {
                         RouterOutput::Final(result) => {
@@ -364,7 +367,7 @@ impl<'a> AddressResolver<'a> {
                                 copy_router,
                                 blind_router,
                             );
-                            targets.add(Target { errors_to, ..target });
+                            targets.add(Target { errors_to, missing_hop, ..target });
                         }
                         RouterOutput::Children(children) => {
                             for mut child in children {
@@ -438,6 +441,7 @@ impl<'a> AddressResolver<'a> {
             errors_to: None,
             result,
             status: if status == Status::SUCCESS { None } else { Some(status) },
+            missing_hop: None,
         }
     }
 
@@ -544,10 +548,15 @@ impl<'a> AddressResolver<'a> {
                 outcome = self.guard_errors_to(router, &view).unwrap_or(outcome);
             }
             let (outcome, status) = status_of(router, outcome);
+            let mut missing_hop = None;
             let output = match outcome {
                 RouterOutcome::Take(output) => output,
                 RouterOutcome::Fail(why) => RouterOutput::Final(RouteResult::Fail(why)),
                 RouterOutcome::Defer(why) => RouterOutput::Final(RouteResult::Defer(why)),
+                RouterOutcome::MissingHop { name, why } => {
+                    missing_hop = Some(name);
+                    RouterOutput::Final(RouteResult::Defer(why))
+                }
                 RouterOutcome::Decline { why, is_for_sender } => {
                     trace.record(router, router.no_more, || format!("declines: {why}"));
                     if is_for_sender {
@@ -578,7 +587,7 @@ impl<'a> AddressResolver<'a> {
             let errors_to = self.errors_to(router, &view).await;
             trace.record(router, !is_copy, || describe_output(&output, is_copy));
             let copy_router = if is_copy { Some(index) } else { None };
-            results.push(StepResult { copy_router, errors_to, output, status });
+            results.push(StepResult { copy_router, errors_to, output, status, missing_hop });
             if !is_copy {
                 self.defer_if_users_awaited(address, &mut results);
                 return results;
@@ -779,5 +788,6 @@ pub(super) fn direct_target(address: &str, result: RouteResult) -> Target {
         errors_to: None,
         result,
         status: None,
+        missing_hop: None,
     }
 }

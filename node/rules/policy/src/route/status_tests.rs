@@ -67,3 +67,24 @@ async fn reasons_begin_with_their_status_code() {
         configuration(r#"redirect "aliases" domains="+local" to="{table:aliases:{local_part}}""#);
     assert_eq!(reason(&c, "x@else.example").await, "5.4.4 Unrouteable address");
 }
+
+#[tokio::test]
+async fn deferral_names_the_hop_only_if_the_policy_has_chosen_it() {
+    let c = configuration(
+        r#"manualroute "fixed" domains="a.example" route="Gone.example:26" transport="smtp"
+        manualroute "open" domains="b.example" route="{domain}" transport="smtp"
+        nexthop "relay" domains="c.example" relayhost="[relay.example]:587" transport="smtp"
+        dnslookup "dns" transport="smtp""#,
+    );
+    let dns = FixedDns::default().broken("broken.example");
+    for (address, expected) in [
+        ("x@a.example", Some("gone.example")),
+        ("x@b.example", None),
+        ("x@c.example", Some("relay.example")),
+        ("x@broken.example", None),
+    ] {
+        let target = route(c.routes(), &dns, &MessageContext::default(), address).await.remove(0);
+        assert!(matches!(target.result, RouteResult::Defer(_)), "{target:?}");
+        assert_eq!(target.missing_hop.as_deref(), expected, "{address}");
+    }
+}

@@ -50,6 +50,8 @@ pub struct Target {
     pub result: RouteResult,
     /// The status code of a failure or a deferral, if routers have given one.
     pub status: Option<Status>,
+    /// The next hop that the policy names, if the address is deferred because it was not found.
+    pub missing_hop: Option<String>,
 }
 
 impl Target {
