@@ -489,6 +489,9 @@ pub struct Edit {
     /// When the new address is due: milliseconds since 1970.
     #[prost(uint64, tag = "4")]
     pub due_ms: u64,
+    /// Further recipients that get this address, and stay due when they were. From version 7 on.
+    #[prost(uint32, repeated, tag = "5")]
+    pub others: ::prost::alloc::vec::Vec<u32>,
 }
 /// A message again, with its state, so that the log before it can be dropped.
 #[derive(Clone, PartialEq, ::prost::Message)]

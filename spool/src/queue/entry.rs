@@ -116,8 +116,8 @@ pub(super) enum Change {
     Wake { id: MessageId, addresses: Vec<FinalAddress>, due: UnixMs },
     /// Names, holds or releases single members.
     Members { id: MessageId, selected: Vec<Selected>, change: MemberChange },
-    /// Redirects a recipient to another address.
-    Edit { id: MessageId, recipient: u32, address: String, due: UnixMs },
+    /// Redirects a recipient to another address, and `others` too, which keep their due times.
+    Edit { id: MessageId, recipient: u32, address: String, due: UnixMs, others: Vec<u32> },
     /// Rewrites a message as it was after the entry `made_at`, so that its old entries can go.
     ///
     /// If `rest` is `None`, `record` is complete. Otherwise its recipients and expansions have to
@@ -262,6 +262,7 @@ fn read_kind(kind: Kind) -> Result<Change, FormatError> {
             recipient: e.recipient,
             address: e.address,
             due: UnixMs(e.due_ms),
+            others: e.others,
         },
         Kind::Carry(e) => read_carry(e)?,
         Kind::Import(e) => read_import(e)?,
@@ -527,12 +528,19 @@ pub(super) fn members(id: MessageId, selected: Vec<Selected>, change: MemberChan
     encode(Kind::Members(members))
 }
 
-pub(super) fn edit(id: MessageId, recipient: u32, address: &str, due: UnixMs) -> Bytes {
+pub(super) fn edit(
+    id: MessageId,
+    recipient: u32,
+    address: &str,
+    due: UnixMs,
+    others: &[u32],
+) -> Bytes {
     encode(Kind::Edit(pb::Edit {
         message: Some(write_id(id)),
         recipient,
         address: address.to_owned(),
         due_ms: due.0,
+        others: others.to_vec(),
     }))
 }
 
@@ -744,6 +752,7 @@ fn required_version(kind: &Kind) -> u32 {
             APPLICATIONS_VERSION
         }
         Kind::Members(_) => MEMBERS_VERSION,
+        Kind::Edit(e) if !e.others.is_empty() => MEMBERS_VERSION,
         Kind::Expand(e) if !e.replaces.is_empty() => MEMBERS_VERSION,
         _ if record.is_some_and(has_held_member) => MEMBERS_VERSION,
         Kind::Wake(_) => WAITS_VERSION,

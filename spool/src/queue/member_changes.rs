@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ppsw_base::MessageId;
+use ppsw_base::{MessageId, UnixMs};
 
 use super::{
     entry::{self, MEMBERS_VERSION},
@@ -38,6 +38,29 @@ impl Replica {
             }
         }
         Ok(Reply::Done)
+    }
+
+    /// Returns how many recipients [`Self::redirect`] can take at once.
+    #[must_use]
+    pub fn redirected_at_once(&self) -> usize {
+        if self.knows_members() { ADDRESSES_PER_ENTRY_MAX } else { 1 }
+    }
+
+    /// Redirects the open recipient number `recipient` to `address`, due at `due`. The recipients in
+    /// `others` get that address too, and stay due when they were.
+    ///
+    /// # Errors
+    /// As for [`Self::hold`].
+    pub async fn redirect(
+        &self,
+        id: MessageId,
+        recipient: u32,
+        address: &str,
+        due: UnixMs,
+        others: &[u32],
+        deadline: Duration,
+    ) -> Result<Reply, ProposeError> {
+        self.propose(entry::edit(id, recipient, address, due, others), deadline).await
     }
 }
 

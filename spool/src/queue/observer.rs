@@ -32,6 +32,7 @@ pub enum MessageChange<'a> {
     Redirected {
         id: MessageId,
         recipient: u32,
+        others: &'a [u32],
         address: &'a str,
     },
 }
@@ -66,8 +67,8 @@ impl<'a> MessageChange<'a> {
             Change::Expand(expand) => Self::Expanded(expand),
             Change::Hold { id, .. } => Self::Held { id: *id },
             Change::Release { id, .. } | Change::Wake { id, .. } => Self::Released { id: *id },
-            Change::Edit { id, recipient, address, .. } => {
-                Self::Redirected { id: *id, recipient: *recipient, address }
+            Change::Edit { id, recipient, address, others, .. } => {
+                Self::Redirected { id: *id, recipient: *recipient, others, address }
             }
             Change::Members { id, change: MemberChange::Release { .. }, .. } => {
                 Self::Released { id: *id }

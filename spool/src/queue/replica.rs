@@ -328,22 +328,6 @@ impl Replica {
         self.propose(entry::release(id, due), deadline).await
     }
 
-    /// Redirects the open recipient number `recipient` to `address`, due at `due`.
-    ///
-    /// # Errors
-    /// As for `hold`.
-    pub async fn redirect(
-        &self,
-        id: MessageId,
-        recipient: u32,
-        address: &str,
-        due: UnixMs,
-        deadline: Duration,
-    ) -> Result<Reply, ProposeError> {
-        let entry = entry::edit(id, recipient, address, due);
-        self.propose(entry, deadline).await
-    }
-
     /// Records an expansion, for good. Uses several entries if one is not enough.
     ///
     /// # Errors

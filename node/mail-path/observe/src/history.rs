@@ -172,11 +172,11 @@ impl Observer for HistoryWriter {
             MessageChange::Released { id } => {
                 self.begin_line(&mut lines, position, Kind::Operator, id).text("verb", "released");
             }
-            MessageChange::Redirected { id, recipient, address } => {
+            MessageChange::Redirected { id, recipient, others, address } => {
                 self.begin_line(&mut lines, position, Kind::Operator, id)
                     .text("verb", "redirected")
                     .text("to", address)
-                    .numbers("numbers", [recipient]);
+                    .numbers("numbers", std::iter::once(recipient).chain(others.iter().copied()));
             }
         }
         lines

@@ -404,7 +404,12 @@ impl Index {
             }
             Change::Wake { addresses, due, .. } => message.wake(&addresses, due),
             Change::Members { selected, change, .. } => message.change_members(&selected, change),
-            Change::Edit { recipient, address, due, .. } => {
+            Change::Edit { recipient, address, due, others, .. } => {
+                for number in others {
+                    let entry = require_open(&mut message, number)?;
+                    let due = entry.next_due;
+                    redirect(entry, address.clone(), due);
+                }
                 redirect(require_open(&mut message, recipient)?, address, due);
             }
             Change::Expand(expand) => {

@@ -119,7 +119,7 @@ fn entries() -> Vec<Bytes> {
         entry::hold(id(9)),
         entry::release(id(9), None),
         entry::release(id(9), Some(due)),
-        entry::edit(id(9), 1, "other@example.org", due),
+        entry::edit(id(9), 1, "other@example.org", due, &[]),
         entry::carry(&message(), tried, 77, small()),
         entry::carry(&message(), AttemptFlags::default(), 77, chunks),
         entry::handover(2),

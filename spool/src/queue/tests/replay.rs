@@ -212,7 +212,9 @@ impl Full {
             Step::Release(n) => Some(entry::release(id(n), Some(due))),
             Step::Begin(a, b) => Some(entry::begin(&[id(a), id(b)])),
             Step::Handover => Some(entry::handover(2)),
-            Step::Edit(n, recipient) => Some(entry::edit(id(n), recipient, "x@example.org", due)),
+            Step::Edit(n, recipient) => {
+                Some(entry::edit(id(n), recipient, "x@example.org", due, &[]))
+            }
             Step::Expand(n, recipient, address) => {
                 let first = self.index.get(id(n)).map_or(0, |m| m.recipients.len() as u32);
                 let address = address.map_or(String::new(), |partial| format!("l{partial}@x"));

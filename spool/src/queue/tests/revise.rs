@@ -140,7 +140,7 @@ async fn held_spam_is_found_by_its_current_recipients() {
     let world = world();
     let id = accept(&world, 1, 1);
     world.fake.append(entry::judge(id, &Quarantine { is_spam: true, ..Quarantine::default() }));
-    world.fake.append(entry::edit(id, 0, "Anna+x@example.net", UnixMs(0)));
+    world.fake.append(entry::edit(id, 0, "Anna+x@example.net", UnixMs(0), &[]));
     assert_eq!(world.replica.spam_recipients("", 9), ["anna+x@example.net"]);
     assert!(world.replica.spam_recipients("anna@", 9).is_empty());
     assert_eq!(world.replica.spam_for("anna+x@example.net", 9), [id]);
@@ -163,7 +163,7 @@ async fn operators_hold_release_redirect_and_expand() {
     world.fake.append(entry::release(id, Some(UnixMs(3_000_000))));
     assert_eq!(world.get(id).unwrap().recipients[0].next_due, UnixMs(3_000_000));
 
-    world.fake.append(entry::edit(id, 0, "elsewhere@example.net", UnixMs(1_500_000)));
+    world.fake.append(entry::edit(id, 0, "elsewhere@example.net", UnixMs(1_500_000), &[]));
     let message = world.get(id).unwrap();
     assert_eq!(message.recipients[0].recipient.address, "elsewhere@example.net");
     assert_eq!(message.envelope.recipients[0].address, "r0@example.org", "as accepted");
@@ -176,7 +176,21 @@ async fn operators_hold_release_redirect_and_expand() {
     let open: Vec<_> = message.recipients.iter().map(RecipientEntry::is_open).collect();
     assert_eq!(open, [false, true, true, true]);
     assert!(refused(&world.fake.append(entry::expand(&whole))), "once");
-    assert!(refused(&world.fake.append(entry::edit(id, 9, "x", UnixMs(0)))));
+    assert!(refused(&world.fake.append(entry::edit(id, 9, "x", UnixMs(0), &[]))));
+}
+
+#[tokio::test]
+async fn one_entry_redirects_all_its_recipients_or_none() {
+    let world = world();
+    let id = accept(&world, 1, 3);
+    let state = || {
+        let recipients = world.get(id).unwrap().recipients.clone().into_iter();
+        Vec::from_iter(recipients.map(|it| (it.recipient.address == "new@x", it.next_due.0)))
+    };
+    assert!(refused(&world.fake.append(entry::edit(id, 9, "new@x", UnixMs(5), &[2]))));
+    assert_eq!(state(), [(false, 1_000_000); 3]);
+    world.fake.append(entry::edit(id, 0, "new@x", UnixMs(5), &[2]));
+    assert_eq!(state(), [(true, 5), (false, 1_000_000), (true, 1_000_000)]);
 }
 
 #[tokio::test]

@@ -1,9 +1,12 @@
 //! Actions of an operator or a standing rule on the selected members of a message. The caller has the
 //! exclusive right to the message.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
 
-use ppsw_base::{Expansion, Owner, Recipient};
+use ppsw_base::{Expansion, MessageId, Owner, Recipient};
 use ppsw_client::commands::is_sendable;
 use ppsw_interface::{QueueAction, Verb};
 use ppsw_observe::maillog::OperatorEvent;
@@ -116,44 +119,72 @@ pub(crate) async fn redirect(
         return Err(OperationError::InvalidAddress(to.to_owned()));
     }
 
-    let mut redirected = Vec::new();
-    let mut result = Ok(());
+    let mut done = HashSet::new();
     let routing = context.deps.router.current();
-    for part in Part::all(message, selected)? {
-        let addresses = addresses_of(message, std::slice::from_ref(&part), Some(&*routing)).await;
-        result = redirect_part(replica, message, &part, &addresses, to).await;
-        if result.is_err() {
-            break;
-        }
-        redirected.extend(selected.iter().find(|it| it.recipient == part.number).cloned());
-    }
+    let parts = Part::all(message, selected)?;
+    let addresses = addresses_of(message, &parts, Some(&*routing)).await;
+    let result = redirect_parts(replica, message, &parts, &addresses, to, &mut done).await;
+    let redirected = selected.iter().filter(|it| done.contains(&it.recipient));
+    let redirected = Vec::from_iter(redirected.cloned());
     if !redirected.is_empty() {
         log_operator(context, message, &redirected, action);
     }
     result
 }
 
-/// Records one redirection. The due time stays, because a redirection is no reason to hurry.
-async fn redirect_part(
+/// Records the redirections, and adds the numbers of their recipients to `done`. The due times stay,
+/// because a redirection is no reason to hurry.
+async fn redirect_parts(
     replica: &Replica,
     message: &QueuedMessage,
-    part: &Part<'_>,
-    addresses: &[Address],
+    parts: &[Part<'_>],
+    mut addresses: &[Address],
+    to: &str,
+    done: &mut HashSet<u32>,
+) -> Result<(), OperationError> {
+    let mut replaced = Vec::new();
+    let mut expanded = Vec::new();
+    for part in parts {
+        let own;
+        (own, addresses) = addresses.split_at(part.members.len().max(1));
+        // The reports about the new address go where those about the old ones would have gone.
+        let visible = own.iter().find(|address| !address.is_blind);
+        let is_blind = visible.is_none();
+        let sender = sender_for(message, part.number);
+        let errors_to = visible.map(|it| it.return_path.clone()).filter(|it| *it != sender);
+        if part.members.is_empty() || (part.is_all() && !is_blind && errors_to.is_none()) {
+            replaced.push(part);
+        } else {
+            expanded.push((part, is_blind, errors_to));
+        }
+    }
+
+    // Each entry copies the whole message, so a long list needs as few as possible.
+    for batch in replaced.chunks(replica.redirected_at_once()) {
+        let numbers = Vec::from_iter(batch.iter().map(|part| part.number));
+        let due = batch[0].entry.next_due;
+        let reply =
+            replica.redirect(message.id, numbers[0], to, due, &numbers[1..], OPERATE_TIMEOUT);
+        into_result(reply.await)?;
+        done.extend(numbers);
+    }
+    for (part, is_blind, errors_to) in expanded {
+        redirect_members(replica, message.id, part, is_blind, errors_to, to).await?;
+        done.insert(part.number);
+    }
+    Ok(())
+}
+
+/// Finishes the selected members of a recipient, and adds a recipient in their place.
+async fn redirect_members(
+    replica: &Replica,
+    id: MessageId,
+    Part { number, entry, members }: &Part<'_>,
+    is_blind: bool,
+    errors_to: Option<String>,
     to: &str,
 ) -> Result<(), OperationError> {
-    let Part { number, entry, members } = part;
-    let id = message.id;
-    // The reports about the new address go where those about the old ones would have gone.
-    let is_blind = addresses.iter().all(|address| address.is_blind);
-    let visible = addresses.iter().find(|address| !address.is_blind);
-    let errors_to =
-        visible.map(|it| it.return_path.clone()).filter(|it| *it != sender_for(message, *number));
-    let replaces_recipient = part.is_all() && !is_blind && errors_to.is_none();
-    let Some(member) = members.first().filter(|_| !replaces_recipient) else {
-        return into_result(
-            replica.redirect(id, *number, to, entry.next_due, OPERATE_TIMEOUT).await,
-        );
-    };
+    let member = members.first().ok_or(OperationError::NotQueued)?;
     if !replica.knows_members() {
         return Err(OperationError::OlderNodes);
     }
@@ -235,7 +266,8 @@ pub(crate) async fn give_up(
     Ok(())
 }
 
-/// Returns the addresses that an action is about. Only a report needs their `routing`.
+/// Returns the addresses that an action is about, in the order of the parts. Only a report needs
+/// their `routing`.
 async fn addresses_of(
     message: &QueuedMessage,
     parts: &[Part<'_>],
