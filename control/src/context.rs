@@ -477,7 +477,7 @@ impl Context {
         let sizes = self.store.sizes(compiled.as_deref(), self.clock.instant());
         pb::TablesReport {
             grace_since_ms: self.store.baselines.since().unwrap_or_default().0,
-            alarming_grace: self.store.baselines.alarming(),
+            deferrals: self.store.baselines.deferrals(),
             version: running.version,
             generation: running.generation,
             since_ms: running.since.0,

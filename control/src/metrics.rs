@@ -57,7 +57,7 @@ pub(crate) fn describe() {
     );
     describe_gauge!(
         "ppsw_push_grace_remaining_seconds",
-        "Time until the failures that a change has caused on this node become permanent. 0 if there are none, or if they all concern one recipient or one sender."
+        "Time until the failures that a change has caused become permanent. 0 if there are none, or if they all concern one recipient or one sender. The leader counts those of all nodes."
     );
     describe_gauge!("ppsw_led_partitions", "Partitions that this node leads.");
     describe_gauge!(

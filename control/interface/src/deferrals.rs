@@ -1,14 +1,17 @@
-//! Notes the mail that a grace period has really deferred on this node.
+//! Notes the mail that a grace period has really deferred on this node, and judges that of all nodes.
 //!
 //! Most changes that refuse mail are meant to: somebody has left, or a spammer is blocked. All the
 //! mail that such a change defers has a *party* in common. If it has none, the change may well be a
 //! mistake, and an operator should look at it before the mail bounces.
 
-use std::{net::IpAddr, sync::Mutex};
+use std::{collections::BTreeMap, net::IpAddr, sync::Mutex};
 
 use ipnet::IpNet;
 use ppsw_base::MutexExt as _;
 use ppsw_mail::AddrSpec;
+use ppsw_proto::control as pb;
+
+use crate::flow::counts::checksum;
 
 /// The length of the networks that usually have a single owner.
 const IPV4_NETWORK_BITS: u8 = 24;
@@ -46,6 +49,15 @@ impl Party {
         let bits = if client.is_ipv4() { IPV4_NETWORK_BITS } else { IPV6_NETWORK_BITS };
         Self::Network(IpNet::new_assert(client, bits).trunc())
     }
+
+    fn checksum(&self) -> u32 {
+        checksum(&match self {
+            Self::Recipient(address) => format!("to {address}"),
+            Self::Sender(name) => format!("from {name}"),
+            Self::SenderDomain(domain) => format!("domain {domain}"),
+            Self::Network(network) => format!("network {network}"),
+        })
+    }
 }
 
 /// Returns an address without its case and its subaddress, so that its variants count as one.
@@ -56,50 +68,81 @@ pub fn person_of(address: &str) -> String {
     format!("{name}@{}", address.domain()).to_lowercase()
 }
 
-/// The parties that some deferrals have in common, or `None` before the first.
-#[derive(Debug, Default)]
-struct CommonParties(Mutex<Option<Vec<Party>>>);
-
-impl CommonParties {
-    fn narrow(&self, parties: &[Party]) {
-        let mut common = self.0.locked();
-        common.get_or_insert_with(|| parties.to_vec()).retain(|party| parties.contains(party));
-    }
-
-    fn are_none(&self) -> bool {
-        self.0.locked().as_ref().is_some_and(Vec::is_empty)
-    }
+/// Keeps only these parties in `common`, which is `None` before the first deferral.
+fn narrow(common: &mut Option<pb::CommonParties>, parties: &[u32]) {
+    let common = common.get_or_insert_with(|| pb::CommonParties { checksums: parties.to_vec() });
+    common.checksums.retain(|party| parties.contains(party));
 }
 
 /// The deferrals of one grace period. The two kinds are judged separately, because one push may
 /// both remove a user and block a spammer.
 #[derive(Debug, Default)]
-pub struct Deferrals {
-    by_routes: CommonParties,
-    by_rules: CommonParties,
-}
+pub struct Deferrals(Mutex<pb::GraceDeferrals>);
 
 impl Deferrals {
     /// Notes that mail for a recipient is deferred, because the change has altered its route.
     pub fn note_recipient(&self, address: &str) {
-        self.by_routes.narrow(&[Party::recipient(address)]);
+        narrow(&mut self.0.locked().by_routes, &[Party::recipient(address).checksum()]);
     }
 
     /// Notes that a command is deferred, which a rule against any of these parties could explain.
     pub fn note_rule(&self, parties: &[Party]) {
-        self.by_rules.narrow(parties);
+        let parties = Vec::from_iter(parties.iter().map(Party::checksum));
+        narrow(&mut self.0.locked().by_rules, &parties);
     }
 
-    /// Whether neither one leaver nor one blocked sender explains the deferrals.
+    /// Returns the deferrals as those of `period`, unless there are none.
     #[must_use]
-    pub fn are_alarming(&self) -> bool {
-        self.by_routes.are_none() || self.by_rules.are_none()
+    pub fn report(&self, period: &pb::StandingRule) -> Option<pb::GraceDeferrals> {
+        let noted = self.0.locked().clone();
+        let has_any = noted.by_routes.is_some() || noted.by_rules.is_some();
+        has_any.then(|| pb::GraceDeferrals { period: Some(period.clone()), ..noted })
     }
+}
+
+/// Returns the oldest period whose deferrals neither one leaver nor one blocked sender explains. The
+/// reports may come from several nodes, among which a load balancer spreads the mail.
+pub fn alarming<'a>(
+    reports: impl IntoIterator<Item = &'a pb::GraceDeferrals>,
+) -> Option<&'a pb::StandingRule> {
+    let mut periods = BTreeMap::new();
+    for report in reports {
+        let Some(period) = &report.period else { continue };
+        let (_, kinds) = periods.entry(period.since_ms).or_insert((period, [None, None]));
+        for (common, noted) in kinds.iter_mut().zip([&report.by_routes, &report.by_rules]) {
+            if let Some(noted) = noted {
+                narrow(common, &noted.checksums);
+            }
+        }
+    }
+    periods.into_values().find_map(|(period, kinds)| {
+        kinds.iter().flatten().any(|common| common.checksums.is_empty()).then_some(period)
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Judges the deferrals of some nodes, each with the start of its period.
+    fn are_alarming(nodes: &[(&Deferrals, u64)]) -> bool {
+        let reports = nodes.iter().filter_map(|&(deferrals, since_ms)| {
+            deferrals.report(&pb::StandingRule { since_ms, ..<_>::default() })
+        });
+        alarming(&Vec::from_iter(reports)).is_some()
+    }
+
+    #[test]
+    fn deferrals_of_one_period_count_on_all_nodes() {
+        let [one, same, other] = ["anna@x.example", "anna@x.example", "ben@x.example"].map(|to| {
+            let deferrals = Deferrals::default();
+            deferrals.note_recipient(to);
+            deferrals
+        });
+        assert!(are_alarming(&[(&one, 1), (&other, 1)]));
+        assert!(!are_alarming(&[(&one, 1), (&same, 1), (&Deferrals::default(), 1)]));
+        assert!(!are_alarming(&[(&one, 1), (&other, 2)]));
+    }
 
     #[test]
     fn one_leaver_and_one_spammer_raise_no_alarm() {
@@ -113,9 +156,9 @@ mod tests {
         deferrals.note_recipient("Anna+news@x.example");
         refuse("192.0.2.1", "a@spam.example", "ben@x.example");
         refuse("192.0.2.2", "b@other.example", "carl@x.example");
-        assert!(!deferrals.are_alarming());
+        assert!(!are_alarming(&[(&deferrals, 1)]));
         refuse("198.51.100.1", "a@spam.example", "ben@x.example");
-        assert!(deferrals.are_alarming());
+        assert!(are_alarming(&[(&deferrals, 1)]));
     }
 
     #[test]
@@ -123,6 +166,6 @@ mod tests {
         let deferrals = Deferrals::default();
         deferrals.note_recipient("anna@x.example");
         deferrals.note_recipient("ben@x.example");
-        assert!(deferrals.are_alarming());
+        assert!(are_alarming(&[(&deferrals, 1)]));
     }
 }

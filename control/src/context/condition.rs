@@ -43,6 +43,9 @@ pub(crate) struct Condition {
     pub(crate) doubts: Vec<pb::SelfCheck>,
     /// The scanners that are tested, and until when.
     pub(crate) scanners: BTreeMap<String, Instant>,
+    /// While this node leads: the end of the grace period for which all nodes' deferrals together
+    /// raise the alarm.
+    pub(crate) grace_alarm_until_ms: Option<u64>,
     /// Whether this node was ready when it last looked, and since when.
     pub(super) readiness: Option<(bool, Instant)>,
 }

@@ -7,7 +7,8 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use metrics::gauge;
-use ppsw_base::{NodeId, levels::FEATURE_LEVEL};
+use ppsw_base::{MutexExt as _, NodeId, levels::FEATURE_LEVEL};
+use ppsw_interface::deferrals;
 use ppsw_spool::{
     group::{Group, GroupStatus},
     queue::{MessageState, Partition},
@@ -67,8 +68,10 @@ fn update_soft_bounce(context: &Context) {
 
 /// Sets the time until the mail that a change seems to refuse by mistake begins to bounce.
 fn update_push_grace(context: &Context) {
-    let period = context.store.baselines.alarming();
-    let left_ms = period.map_or(0, |period| period.until_ms.saturating_sub(context.now().0));
+    let own = context.store.baselines.deferrals();
+    let in_cluster = context.condition.locked().grace_alarm_until_ms;
+    let until_ms = in_cluster.or_else(|| Some(deferrals::alarming(&own)?.until_ms));
+    let left_ms = until_ms.unwrap_or_default().saturating_sub(context.now().0);
     gauge!("ppsw_push_grace_remaining_seconds").set(left_ms as f64 / 1000.0);
 }
 

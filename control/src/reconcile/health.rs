@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ppsw_base::{NodeId, UnixMs};
+use ppsw_base::{MutexExt as _, NodeId, UnixMs};
 use ppsw_proto::control::{self as pb, command::Change, drain_progress::Phase};
 use ppsw_spool::ticks;
 
@@ -25,6 +25,7 @@ use crate::{
         busy::busy_senders,
         overview::{self, Reports},
     },
+    versions::grace,
 };
 
 /// A silent node is replaced sooner if it lacks more bytes of a log than this, because it will then
@@ -69,6 +70,7 @@ pub(crate) async fn run(context: Arc<Context>) {
         if !context.control.leads() {
             monitor = HealthMonitor::default();
             clear_leader_gauges();
+            context.condition.locked().grace_alarm_until_ms = None;
             leaderless_rounds = if context.control.is_led() { 0 } else { leaderless_rounds + 1 };
             update_follower_verdict(&context, leaderless_rounds).await;
             continue;
@@ -110,6 +112,8 @@ async fn lead_round(context: &Context, state: &State, monitor: &mut HealthMonito
     }
 
     update_gauges(state, &reports);
+    let alarming = grace::alarming(reports.values());
+    context.condition.locked().grace_alarm_until_ms = alarming.map(|period| period.until_ms);
     let now = context.clock.instant();
     if monitor.last_probe_at.is_none_or(|at| now.saturating_duration_since(at) >= PROBE_INTERVAL) {
         monitor.last_probe_at = Some(now);

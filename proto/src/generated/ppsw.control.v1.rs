@@ -3010,15 +3010,33 @@ pub struct FetchRequest {
     #[prost(bytes = "bytes", repeated, tag = "1")]
     pub sha256: ::prost::alloc::vec::Vec<::prost::bytes::Bytes>,
 }
-/// The version that a node runs.
+/// The mail that a grace period has deferred on a node.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GraceDeferrals {
+    #[prost(message, optional, tag = "1")]
+    pub period: ::core::option::Option<StandingRule>,
+    /// Absent if nothing was deferred because of its route.
+    #[prost(message, optional, tag = "2")]
+    pub by_routes: ::core::option::Option<CommonParties>,
+    /// Absent if nothing was deferred by a rule.
+    #[prost(message, optional, tag = "3")]
+    pub by_rules: ::core::option::Option<CommonParties>,
+}
+/// The recipients, senders and networks that all of some mail has in common.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommonParties {
+    #[prost(fixed32, repeated, tag = "1")]
+    pub checksums: ::prost::alloc::vec::Vec<u32>,
+}
+/// The version that a node runs.
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TablesReport {
     /// When the oldest grace period that the node applies has begun. 0 if there is none.
     #[prost(uint64, tag = "100")]
     pub grace_since_ms: u64,
-    /// The oldest grace period that has deferred mail of several people on this node.
-    #[prost(message, optional, tag = "101")]
-    pub alarming_grace: ::core::option::Option<StandingRule>,
+    /// The grace periods that have deferred mail on this node.
+    #[prost(message, repeated, tag = "102")]
+    pub deferrals: ::prost::alloc::vec::Vec<GraceDeferrals>,
     /// 0: the directory of its configuration file.
     #[prost(uint64, tag = "1")]
     pub version: u64,
@@ -5496,7 +5514,7 @@ pub struct TablesStatusReply {
     #[prost(message, repeated, tag = "2")]
     pub nodes: ::prost::alloc::vec::Vec<NodeTables>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeTables {
     #[prost(uint64, tag = "1")]
     pub node: u64,

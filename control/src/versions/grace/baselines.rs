@@ -183,11 +183,10 @@ impl Baselines {
         inner.publish(hooks);
     }
 
-    /// Returns the oldest period whose deferrals look like a mistake.
-    pub(crate) fn alarming(&self) -> Option<pb::StandingRule> {
-        let inner = self.inner.locked();
-        let entry = inner.entries.iter().find(|entry| entry.deferrals.are_alarming())?;
-        entry.replaced.period.clone()
+    /// Returns the mail that each period has deferred on this node.
+    pub(crate) fn deferrals(&self) -> Vec<pb::GraceDeferrals> {
+        let report = |entry: &Entry| entry.deferrals.report(entry.replaced.period.as_ref()?);
+        self.inner.locked().entries.iter().filter_map(report).collect()
     }
 
     /// Returns when the oldest period has begun.

@@ -15,6 +15,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use ppsw_base::{NodeId, UnixMs, people::Cause};
+use ppsw_interface::deferrals;
 use ppsw_proto::control::{self as pb, command::Change};
 use tokio::time::sleep;
 
@@ -130,22 +131,28 @@ pub(crate) fn newest(state: &State, now: UnixMs) -> Option<pb::StandingRule> {
     periods.max_by_key(|period| period.since_ms)
 }
 
-/// Returns the period that operators should see: the oldest one for which a node raises the alarm,
+/// Returns the period that operators should see: the oldest one whose deferrals raise the alarm,
 /// or else the newest.
 pub(crate) fn shown(
     state: &State,
     nodes: &[pb::NodeStatus],
     now: UnixMs,
 ) -> Option<pb::StandingRule> {
-    let tables = nodes.iter().filter_map(|node| node.report.as_ref()?.tables.as_ref());
-    let alarming = tables.filter_map(|tables| tables.alarming_grace.as_ref());
     let mut period = newest(state, now)?;
-    let oldest_alarming = alarming.min_by_key(|period| period.since_ms);
+    let oldest_alarming = alarming(nodes.iter().filter_map(|node| node.report.as_ref()));
     if let Some(alarming) = oldest_alarming {
         period.clone_from(alarming);
     }
     period.grace.get_or_insert_default().refuses = oldest_alarming.is_some();
     Some(period)
+}
+
+/// Returns the oldest period whose deferrals on these nodes look like a mistake.
+pub(crate) fn alarming<'a>(
+    reports: impl Iterator<Item = &'a pb::NodeReport>,
+) -> Option<&'a pb::StandingRule> {
+    let tables = reports.filter_map(|report| report.tables.as_ref());
+    deferrals::alarming(tables.flat_map(|tables| &tables.deferrals))
 }
 
 /// Ends all grace periods, and waits until the members have done so too.

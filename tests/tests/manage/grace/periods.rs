@@ -115,6 +115,20 @@ fn leaver_and_spammer_wake_nobody_but_lost_users_do() {
 }
 
 #[test]
+fn lost_users_raise_the_alarm_although_each_node_sees_only_one() {
+    let site = Site::new(Cluster::start_with(&["--nodes", "3"]), &Servers::start());
+    let offer = |node, user| Mail::from_outside(user).offer(site.cluster.node(node).mx).code;
+    site.write("tables/stores", "");
+    site.push();
+    assert_eq!([offer(1, "anna"), offer(2, "anna")], [450, 450]);
+    assert!(!is_alarmed(&site));
+    assert_eq!(offer(3, "ben"), 450);
+    assert!(is_alarmed(&site));
+    let left = |node| site.cluster.figure(node, "ppsw_push_grace_remaining_seconds", "");
+    wait_for("the gauge", PATIENCE, || (1..=3).filter_map(left).find(|left| *left > 0.0));
+}
+
+#[test]
 fn repaired_table_brings_back_the_same_people_despite_other_changes() {
     let (site, servers) = start();
     site.run(&["suspend", "*", "--reason", "to fill the queue"]);
