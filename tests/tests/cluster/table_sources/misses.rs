@@ -349,6 +349,30 @@ fn new_domain_is_loaded_after_its_route() {
 }
 
 #[test]
+fn mistake_is_not_refused_for_good_while_the_own_hosts_are_unknown() {
+    for (option, rule) in [(r#"smtp_reserve_hosts "+own""#, ""), ("", r#"accept hosts="+own";"#)] {
+        let mut site = Site::with_policy(
+            1,
+            &format!(
+                r#"qualify_domain "a.example"
+                hosts "own" {{ table "transport" }}
+                {option}
+                personality "mx" name="mx.a.example"
+                acl "mx" {{ rcpt {{ {rule} require domains="a.example"; accept }} }}
+                routers {{ manualroute "all" route="SINK" transport="smtp" }}
+                transports {{ smtp "smtp" }}"#
+            ),
+        );
+        site.restart_with(&site.file_source("transport"));
+        let code = |client| site.connect(1, client).command("MAIL FROM:s@a.example").unwrap().code;
+        assert_eq!([code(1), code(2)], [451, 451], "{option}{rule}");
+        site.set_rows("transport", "127.200.0.1/32\n");
+        site.refresh_all();
+        assert_eq!([code(1), code(2)], [250, 501], "{option}{rule}");
+    }
+}
+
+#[test]
 fn force_lets_one_run_shrink_or_empty_a_table() {
     let mut site = Site::start(1);
     let rows = |count| String::from_iter((0..count).map(|it| format!("k{it}\ta@x,\\r\\nb@x\\n\n")));

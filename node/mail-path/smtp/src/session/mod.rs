@@ -447,6 +447,7 @@ impl Session {
     /// Tells the client that it violated the protocol. After too many such errors, the session
     /// ends.
     async fn protocol_error(&mut self, reply: Reply, state: State) -> Result<State, Lost> {
+        let reply = Dialogue::reply_to_mistake(self, reply).await;
         let reply = self.soften(reply);
         self.front.events.protocol_error(&self.peer(), &reply);
         let next = self.say(reply, state).await?;

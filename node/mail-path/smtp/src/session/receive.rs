@@ -414,6 +414,9 @@ impl Session {
         self.dialogue.count_message();
 
         let outcome = match receiving.content.failure() {
+            Some(failure @ Failure::BareLineEnd) => {
+                Err(Dialogue::reply_to_mistake(self, failure.reply()).await)
+            }
             Some(failure) => {
                 if let Failure::Spool(error) = failure {
                     tracing::warn!(%error, "message rejected temporarily");

@@ -52,7 +52,9 @@ impl Session {
             return reply;
         }
         let text = "SMTP synchronization error: wait for the reply to each command";
-        let reply = self.soften(Reply::new(554, reply::PROTOCOL, text).closing());
+        let reply = Reply::new(554, reply::PROTOCOL, text).closing();
+        let reply = Dialogue::reply_to_mistake(self, reply).await;
+        let reply = self.soften(reply);
         self.front.events.protocol_error(&self.peer(), &reply);
         reply
     }

@@ -97,6 +97,28 @@ impl Configuration {
             && self.is_admitted_as_own_host(simulated, sender, postmaster, eval_context).await
     }
 
+    /// Whether an awaited table may show that the client is one of the site's own.
+    pub(crate) async fn may_become_own_client(
+        &self,
+        connection: &Connection,
+        eval_context: &EvaluationContext,
+    ) -> bool {
+        if !self.tables().awaits_any() {
+            return false;
+        }
+        let postmaster = format!("postmaster@{}", self.options().qualify_domain);
+        let transaction = simulated_transaction(Stage::Rcpt, &postmaster, FOREIGN_ADDRESS);
+        let verifier = self.simulated_verifier();
+        let context = eval_context.simulation(&verifier, None);
+        let asking = Box::pin(async {
+            self.is_reserve_host(connection.client.ip().to_canonical());
+            let simulated = &mut connection.clone();
+            evaluate::run(self.acls(), Stage::Rcpt, simulated, &transaction, context).await
+        });
+        let (_, misses) = self.tables().watch_async(asking).await;
+        misses.unknown().is_some()
+    }
+
     /// Whether the rules would let the client write to a foreign domain.
     async fn relays_for(
         &self,

@@ -138,8 +138,11 @@ impl<'a> Session<'a> {
             // A session has separate limits for refused recipients and for protocol errors. Once
             // one is exceeded, these calls return a further reply that closes the connection.
             Err(Refusal::Policy(reply)) => (reply, self.dialogue.too_many_refusals()),
-            Err(Refusal::Protocol(reply)) if reply.closes() => (reply, None),
-            Err(Refusal::Protocol(reply)) => (reply, self.dialogue.count_error()),
+            Err(Refusal::Protocol(reply)) => {
+                let reply = Dialogue::reply_to_mistake(self, reply).await;
+                let closing = if reply.closes() { None } else { self.dialogue.count_error() };
+                (reply, closing)
+            }
         }
     }
 

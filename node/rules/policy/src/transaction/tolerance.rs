@@ -5,7 +5,10 @@
 
 use std::net::IpAddr;
 
-use ppsw_mail::smtp::command::{self, Command};
+use ppsw_mail::smtp::{
+    command::{self, Command},
+    reply::Reply,
+};
 
 use super::{Dialogue, Driver, Refusal};
 use crate::{Role, Tolerance};
@@ -48,6 +51,20 @@ impl Dialogue {
         }
         let is_allowed = dialogue.connection.strictness.allows(tolerance);
         is_allowed && Self::is_own_client(driver, sender).await
+    }
+
+    /// Returns the reply to a mistake. It is temporary while an awaited table may show that the client
+    /// is one of the site's own, whose mistake might be tolerated.
+    pub async fn reply_to_mistake(driver: &mut impl Driver, reply: Reply) -> Reply {
+        let policy = driver.policy();
+        let (dialogue, context) = driver.dialogue_and_context();
+        let is_in_doubt = !dialogue.is_known_as_own()
+            && Box::pin(policy.may_become_own_client(&dialogue.connection, context)).await;
+        if is_in_doubt {
+            reply.softened_because("A table has not been loaded from its source yet")
+        } else {
+            reply
+        }
     }
 
     /// Parses a malformed command, if this client may send it. An address without a domain gets
