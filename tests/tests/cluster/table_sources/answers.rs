@@ -211,6 +211,15 @@ fn compare(kind: &str, tables: &[(&str, String)]) {
 #[test]
 #[ignore = "needs PostgreSQL and Postfix"]
 fn copies_of_postgresql_answer_as_postfix_does() {
+    let postgres = Postgres::start(ROWS);
+    let socket = postgres.dir.path().display();
+    let server = format!("hosts = unix:{socket}\nuser = postgres\ndbname = postgres");
+    compare("pgsql", &sql_tables("pgsql", &server));
+}
+
+#[test]
+#[ignore = "needs PostgreSQL and Postfix"]
+fn copies_of_postgresql_with_citext_answer_as_postfix_does() {
     let caseless = "CREATE EXTENSION citext; CREATE TABLE ci AS
         SELECT src::citext, UPPER(src)::citext AS loud, UPPER(src) AS exact, dst FROM fwd";
     let postgres = Postgres::start(&format!("{ROWS}{caseless}"));
@@ -223,9 +232,14 @@ fn copies_of_postgresql_answer_as_postfix_does() {
     ));
     let collated = [r#"src = '%s' COLLATE "C""#, r#"src COLLATE "C" = '%s'"#];
     tables.splice(..0, with_conditions(&server, &collated));
-    for condition in
-        ["src = '%s' AND loud = '%s'", "src = '%s' AND (exact = '%s' OR dst LIKE 'b%%')"]
-    {
+    for condition in [
+        "src = '%s' AND loud = '%s'",
+        "src = '%s' AND (exact = '%s' OR dst LIKE 'b%%')",
+        "src = '%s' AND EXISTS (SELECT 1 FROM ci AS c WHERE c.dst = ci.dst AND '%s' = c.loud)",
+        "src = '%s' AND dst IN (SELECT dst FROM ci WHERE loud IN ('%s', 'none'))",
+        "src = '%s' AND NOT EXISTS (SELECT 1 FROM ci WHERE exact = '%s' AND dst LIKE 'b%%')",
+        "src = '%s' AND (loud <> '%s' OR dst LIKE 'b%%')",
+    ] {
         tables.insert(
             0,
             (ALIASES, format!("{server}\nquery = SELECT dst FROM ci WHERE {condition}\n")),

@@ -8,6 +8,7 @@
 use std::{collections::BTreeSet, fmt};
 
 use super::{
+    citext::is_citext,
     dialect::Dialect,
     pieces::{self, Bindings, Piece},
     select::Branch,
@@ -98,14 +99,7 @@ impl<'a> Equation<'a> {
                 let set = if set.to_lowercase().starts_with("uca") { "utf8mb4" } else { set };
                 Some(format!("{field} = CONVERT({} USING {set}) COLLATE {collation}", key.text))
             }
-            // A literal takes the type `citext` from its field, and then ignores case. The first
-            // comparison lets the database join the tables without testing every pair of rows.
-            Dialect::Postgresql => {
-                pieces::literal(unwrapped(key.text), dialect)?;
-                let is_alike = dialect.may_equal(&dialect.text(field.text), key.text);
-                Some(format!("{is_alike} AND ({field} = {key} OR {})", is_citext(field.text)))
-            }
-            Dialect::Sqlite => None,
+            Dialect::Postgresql | Dialect::Sqlite => None,
         }
     }
 
@@ -140,11 +134,6 @@ impl<'a> Equation<'a> {
             _ => None,
         }
     }
-}
-
-/// Returns the condition that a field of PostgreSQL has the type that ignores case.
-fn is_citext(field: &str) -> String {
-    format!("PG_TYPEOF({field})::text LIKE '%%citext'")
 }
 
 /// A part of the key, as an expression over the fields of a row.

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 
 use super::{
     candidates::{self, Candidates},
+    citext,
     dialect::Dialect,
     pieces::{self, Piece},
     select::{self, Branch, Query},
@@ -69,8 +70,10 @@ pub(super) fn invert(
 
     let mut selects = Vec::new();
     for (branch, candidates) in branches.iter().zip(&found) {
-        let select = join(branch, candidates, &parts, result_count, dialect);
-        selects.push(select.ok_or_else(|| unbound_key_error(candidates.part))?);
+        for form in forms_of(branch, candidates, dialect) {
+            let select = join(&form, candidates, &parts, result_count, dialect);
+            selects.push(select.ok_or_else(|| unbound_key_error(candidates.part))?);
+        }
     }
     let mut query = selects.join(" UNION ALL ");
     if takes_any_row {
@@ -122,6 +125,24 @@ const fn unbound_key_error(part: KeyPart) -> QueryError {
     }
 }
 
+/// Returns the branch with the conditions of its candidates. If it must differ for a database with
+/// `citext`, there are two forms, of which only one has rows.
+fn forms_of(branch: &Branch, candidates: &Candidates, dialect: Dialect) -> Vec<Branch> {
+    let mut plain = Branch { conditions: candidates.conditions.clone(), ..branch.clone() };
+    if dialect != Dialect::Postgresql {
+        return vec![plain];
+    }
+    let adapt = |texts: &[String]| Vec::from_iter(texts.iter().map(|text| citext::adapt(text)));
+    let (results, conditions) = (adapt(&plain.results), adapt(&plain.conditions));
+    if results == plain.results && conditions == plain.conditions {
+        return vec![plain];
+    }
+    let mut caseless = Branch { results, conditions, ..branch.clone() };
+    caseless.conditions.push(citext::IS_INSTALLED.to_owned());
+    plain.conditions.push(format!("NOT {}", citext::IS_INSTALLED));
+    vec![plain, caseless]
+}
+
 /// Writes the `SELECT` that evaluates a branch for all its candidates. Returns `None` if one of its
 /// placeholders cannot be replaced.
 fn join(
@@ -136,7 +157,7 @@ fn join(
         results.push(pieces::substitute(result, &candidates.columns, dialect)?);
     }
     let mut conditions = Vec::new();
-    for condition in &candidates.conditions {
+    for condition in &branch.conditions {
         let condition = pieces::substitute(condition, &candidates.columns, dialect)?;
         conditions.push(format!("({condition})"));
     }

@@ -7,6 +7,7 @@
 //! original query.
 
 mod candidates;
+mod citext;
 mod dialect;
 mod listing;
 mod pieces;
