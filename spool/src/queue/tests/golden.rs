@@ -288,6 +288,7 @@ fn entries_of_version_7() -> Vec<Bytes> {
     let mut delivery = outcome(id(9), 0, AddressStatus::Delivered, true);
     delivery.creates.push(event);
     entries.push(entry::outcome(&delivery));
+    entries.push(entry::edit(id(9), 1, "other@example.org", UnixMs(1_700_000_060_000), &[0, 2]));
     entries
 }
 
