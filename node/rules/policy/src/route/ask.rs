@@ -439,9 +439,6 @@ impl AddressResolver<'_> {
         taken: &[usize],
         addresses: &[NewAddress],
     ) -> RouterOutcome {
-        if addresses.is_empty() {
-            return declines("the entry is empty");
-        }
         let name = &router.name;
         let is_list = matches!(router.action, Action::Redirect { to: To::Lines(_), .. });
         let checks_ancestor =
@@ -474,9 +471,6 @@ impl AddressResolver<'_> {
             if is_list && !members.insert(child.key()) {
                 continue;
             }
-            if router.omits_ancestors && self.is_served_already(view.address, &child) {
-                continue;
-            }
             // If `a` redirects to `b` and `b` back to `a`, `check-ancestor` replaces that second
             // `a` by `b`. As its own child, `b` then skips this router, so that a later one can
             // deliver to its mailbox.
@@ -501,12 +495,14 @@ impl AddressResolver<'_> {
         view: &View<'_>,
         children: Vec<Address>,
     ) -> RouterOutcome {
+        if children.is_empty() {
+            return declines("the entry is empty");
+        }
         // During a delivery, the addresses from a `one-time` router are stored with the message
         // before they are routed, so that later attempts see the same members even if the list
         // changes. Verifications and traces have no message to store them with, and simply go on.
-        // An address that leads to nobody new is recorded too, because that finishes it.
         let is_recorded = self.expands
-            && (router.expands_once() || children.is_empty())
+            && router.expands_once()
             && children.iter().all(|child| self.may_record(child, view));
         if !is_recorded {
             return RouterOutcome::Take(RouterOutput::Children(children));

@@ -19,6 +19,7 @@ pub(crate) mod destination;
 pub(crate) mod forwarding;
 mod guard;
 mod hosts;
+mod list_loops;
 pub(crate) mod mailbox;
 mod manual_route;
 mod next_hop;
@@ -177,8 +178,6 @@ pub(crate) async fn verify_for(
 
 #[cfg(test)]
 mod golden;
-#[cfg(test)]
-mod list_loop_tests;
 #[cfg(test)]
 mod search_list_tests;
 #[cfg(test)]

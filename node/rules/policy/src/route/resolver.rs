@@ -396,7 +396,7 @@ impl<'a> AddressResolver<'a> {
         // An error is impossible, because the semaphore is never closed.
         let _permit = self.permits.acquire().await;
         let mut tried = if is_traced { Some(Vec::new()) } else { None };
-        let results = match self.deadline {
+        let mut results = match self.deadline {
             None => self.step(&address, tried.as_mut()).await,
             Some(deadline) => {
                 // Boxed, so that the future of every address does not grow.
@@ -404,6 +404,21 @@ impl<'a> AddressResolver<'a> {
                 step.await.unwrap_or_else(|_| vec![StepResult::timed_out(&address)])
             }
         };
+        if let Some(own) = results.last_mut().filter(|it| it.is_failure())
+            && self.closes_list_loop(&address)
+        {
+            // Only a recorded expansion finishes a queued address that leads to nobody.
+            own.output = if self.expands {
+                RouterOutput::Final(RouteResult::Expand(Vec::new()))
+            } else {
+                RouterOutput::Children(Vec::new())
+            };
+            own.status = Status::SUCCESS;
+            if let Some(last) = tried.iter_mut().flatten().last() {
+                "leaves it out, because it has been redirected already"
+                    .clone_into(&mut last.outcome);
+            }
+        }
         RoutedAddress { address, results, tried }
     }
 

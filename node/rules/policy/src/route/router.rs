@@ -132,9 +132,8 @@ pub(crate) struct Router {
     pub(crate) errors_to: Option<Template<NewAddress>>,
     /// Reason of the failure if no router takes the address and this was the last one considered.
     pub(crate) cannot_route: Option<Template<Wording>>,
-    /// A new address that has been redirected already is left out, as when two lists manage each
-    /// other.
-    pub(crate) omits_ancestors: bool,
+    /// It leads to the managers or moderators of a list.
+    pub(crate) is_for_list_people: bool,
     pub(crate) action: Action,
 }
 
@@ -163,7 +162,7 @@ impl Router {
             own_host: OwnHost::Defer,
             errors_to: None,
             cannot_route: None,
-            omits_ancestors: false,
+            is_for_list_people: false,
             action,
         }
     }

@@ -4,8 +4,6 @@
 //! ignores copies, stops where an address leads to several others, and records the table entries
 //! that name the final address.
 
-use std::collections::HashSet;
-
 use ppsw_mail::AddrSpec;
 
 use super::{
@@ -64,14 +62,6 @@ impl AddressResolver<'_> {
         }
         keys.tables()
     }
-
-    /// Whether `child` closes a loop, and the mail reaches somebody without it. A loop that reaches
-    /// nobody must fail, and that is the only kind which a verification follows.
-    pub(super) fn is_served_already(&self, parent: &Address, child: &Address) -> bool {
-        !self.verify
-            && (parent.has_ancestor(child) || parent.key() == child.key())
-            && self.routes.reaches_anybody(child.without_history(None))
-    }
 }
 
 const fn is_answer(outcome: &RouterOutcome) -> bool {
@@ -98,25 +88,6 @@ impl Routes<'_> {
             trail.hops.push(Hop { address, is_named });
         }
         trail
-    }
-
-    /// Whether a router delivers any of the addresses to which this one leads.
-    fn reaches_anybody(&self, address: Address) -> bool {
-        let mut seen = HashSet::new();
-        let mut open = vec![address];
-        while let Some(address) = open.pop() {
-            if address.depth() > limits::ROUTE_DEPTH_MAX
-                || !seen.insert((address.key(), address.skip.clone()))
-            {
-                continue;
-            }
-            match self.first_answer(&address, Some(&Keys::default())) {
-                End::Delivered(_) => return true,
-                End::Redirected(children) => open.extend(children),
-                End::Unknown => {}
-            }
-        }
-        false
     }
 
     /// Returns the table entries by which an address would be delivered if no router redirected it.
@@ -151,7 +122,7 @@ impl Routes<'_> {
 
     /// Asks the routers as a verification does, and returns the answer of the first that decides.
     /// `alias_keys` records the lookups of redirecting routers. If it is `None`, they are skipped.
-    fn first_answer(&self, address: &Address, alias_keys: Option<&Keys>) -> End {
+    pub(super) fn first_answer(&self, address: &Address, alias_keys: Option<&Keys>) -> End {
         self.answer(address, alias_keys, true)
     }
 

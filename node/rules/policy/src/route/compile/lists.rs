@@ -113,7 +113,7 @@ impl Builder<'_, '_> {
             self.expansion_router("_managers", &PEOPLE, MANAGERS, "postmaster@{domain}")?;
 
         for router in [&mut moderators, &mut owner, &mut managers] {
-            router.omits_ancestors = true;
+            router.is_for_list_people = true;
         }
 
         let mut commands = self.router("_commands", self.deliver_to_list_program());
