@@ -268,13 +268,15 @@ impl<'a> AddressResolver<'a> {
             let results = self.step(&address, None).await;
             // A client must not learn about copies.
             let original = results.into_iter().find(|result| result.copy_router.is_none());
-            let Some(StepResult { errors_to, output, status, .. }) = original else {
+            let Some(StepResult { errors_to, output, status, missing_hop, .. }) = original else {
                 return Verified::Yes(None);
             };
             // `Status::DIRECTORY` is the code for a DNS lookup that has failed temporarily. It is
             // kept apart from other deferrals, because the ACL may accept such an address from our
-            // own clients, which often cannot retry.
-            let is_unresolved = status == Status::DIRECTORY;
+            // own clients, which often cannot retry. A smarthost without an address is no fault of
+            // theirs either.
+            let is_unresolved = status == Status::DIRECTORY
+                || (missing_hop.is_some() && status == Status::UNROUTEABLE);
             match output {
                 RouterOutput::Final(RouteResult::Deliver(destination)) => {
                     return Verified::Yes(Some(Reached {

@@ -86,5 +86,11 @@ async fn deferral_names_the_hop_only_if_the_policy_has_chosen_it() {
         let target = route(c.routes(), &dns, &MessageContext::default(), address).await.remove(0);
         assert!(matches!(target.result, RouteResult::Defer(_)), "{target:?}");
         assert_eq!(target.missing_hop.as_deref(), expected, "{address}");
+        let verified = verify(c.routes(), &dns, &MessageContext::default(), address).await;
+        assert_eq!(
+            matches!(verified, Verified::Unresolved(_)),
+            address != "x@b.example",
+            "{address}"
+        );
     }
 }
