@@ -246,12 +246,12 @@ impl Routes<'_> {
         domain: &str,
         faults: &mut Faults,
     ) {
-        for (key, _, line) in self.definitions.tables.entries(table) {
+        for (key, value, line) in self.definitions.tables.entries(table) {
             if faults.found.iter().any(|fault| fault.line == line) {
                 continue;
             }
             let facts = MadeUpFacts::new(&self.definitions.tables, key, domain);
-            for what in self.result_faults(router, &facts) {
+            for what in self.result_faults(router, &facts, value) {
                 faults.add(line, what);
             }
         }
@@ -272,10 +272,16 @@ impl Routes<'_> {
         }
     }
 
-    /// Finds errors in the addresses or the route that a router makes from made-up facts.
-    fn result_faults(&self, router: &Router, facts: &MadeUpFacts<'_>) -> Vec<String> {
+    /// Finds errors in the addresses or the route that a router makes from made-up facts, which lead
+    /// to an entry with this `value`.
+    fn result_faults(&self, router: &Router, facts: &MadeUpFacts<'_>, value: &str) -> Vec<String> {
         match &router.action {
             Action::Redirect { to: To::Text(to), allow_fail, .. } => match to.value(facts) {
+                Some(Ok(redirection)) if redirection.has_address_for_domain(value) => {
+                    vec![format!(
+                        "expected a domain, but found {value:?}; remove the `@` and what precedes it"
+                    )]
+                }
                 Some(Ok(redirection)) => redirection.faults(*allow_fail),
                 _ => Vec::new(),
             },

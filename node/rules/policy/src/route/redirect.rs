@@ -79,6 +79,22 @@ impl Redirection {
         Ok(Self::Addresses(addresses))
     }
 
+    /// Whether `value` has an `@` and stands where a domain belongs, so that the `@` before it has
+    /// become part of a local part.
+    pub(super) fn has_address_for_domain(&self, value: &str) -> bool {
+        let (Self::Addresses(addresses), Some((local, domain))) = (self, value.rsplit_once('@'))
+        else {
+            return false;
+        };
+        addresses.iter().any(|address| {
+            address.local.ends_with(&format!("@{local}\""))
+                && address
+                    .domain
+                    .as_ref()
+                    .is_some_and(|it| it.to_lowercase().starts_with(&domain.to_lowercase()))
+        })
+    }
+
     /// Returns the reasons why mail for its items cannot be delivered.
     pub(super) fn faults(&self, allow_fail: bool) -> Vec<String> {
         match self {

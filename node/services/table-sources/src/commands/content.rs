@@ -308,8 +308,10 @@ mod tests {
 
     #[test]
     fn new_key_with_a_bad_part_of_an_address_defers_its_mail() {
-        let loaded = load("homes", "", b"good x.example\nnew bad..example\n");
-        assert_eq!(loaded, Ok(("good=x.example new=:defer:".to_owned(), 1)));
+        for bad in ["bad..example", "@x.example", "ben@X.example"] {
+            let loaded = load("homes", "", format!("good x.example\nnew {bad}\n").as_bytes());
+            assert_eq!(loaded, Ok(("good=x.example new=:defer:".to_owned(), 1)), "{bad}");
+        }
     }
 
     #[test]
