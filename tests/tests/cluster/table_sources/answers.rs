@@ -238,6 +238,10 @@ fn copies_of_postgresql_with_citext_answer_as_postfix_does() {
         "src = '%s' AND EXISTS (SELECT 1 FROM ci AS c WHERE c.dst = ci.dst AND '%s' = c.loud)",
         "src = '%s' AND dst IN (SELECT dst FROM ci WHERE loud IN ('%s', 'none'))",
         "src = '%s' AND NOT EXISTS (SELECT 1 FROM ci WHERE exact = '%s' AND dst LIKE 'b%%')",
+        "src = '%s' AND '%s' IN (SELECT loud FROM ci)",
+        "src = '%s' AND '%s' NOT IN (SELECT loud FROM ci WHERE dst LIKE 'b%%')",
+        "src = '%s' AND '%s' NOT IN (SELECT exact FROM ci WHERE exact <> '')",
+        "src = '%s' AND '%s' = ANY(ARRAY[loud]) AND NOT '%s' = ALL(ARRAY[dst])",
         "src = '%s' AND (loud <> '%s' OR dst LIKE 'b%%')",
     ] {
         tables.insert(

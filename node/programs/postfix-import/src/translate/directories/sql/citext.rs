@@ -49,7 +49,9 @@ fn adapt_within(text: &str, depth: usize) -> String {
 
 /// Rewrites the text between two keywords, or else what it has in parentheses.
 fn adapt_clause(text: &str, depth: usize) -> String {
-    if let Some(comparison) = comparison(text.trim()) {
+    if uses_key(text)
+        && let Some(comparison) = comparison(text.trim(), depth)
+    {
         return format!(" {comparison} ");
     }
     let mut result = String::new();
@@ -77,30 +79,56 @@ fn adapt_clause(text: &str, depth: usize) -> String {
     result + &text[start..]
 }
 
-/// Rewrites `=`, `<>`, `!=`, `IN` or `NOT IN`, if it compares a field with literals that have the key.
-fn comparison(text: &str) -> Option<String> {
+/// Rewrites `=`, `<>`, `!=`, `IN` or `NOT IN`, if it compares fields with literals that have the key.
+fn comparison(text: &str, depth: usize) -> Option<String> {
     if let ["", negated] = split(text, "not")[..] {
-        return Some(format!("NOT {}", comparison(negated)?));
+        return Some(format!("NOT {}", comparison(negated, depth)?));
     }
     let operators = [("<>", true), ("!=", true), ("=", false), ("not in", true), ("in", false)];
     operators.into_iter().find_map(|(operator, is_negated)| {
         let [left, right] = split(text, operator)[..] else { return None };
-        let (field, literals) = if operator.ends_with("in") {
-            (left, split(strip_call(right, "")?, ","))
-        } else if uses_key(left) {
-            (right, vec![left])
+        let any = if is_negated { "all" } else { "any" };
+        let comparison = if operator.ends_with("in") {
+            membership(left, strip_call(right, "")?, depth)?
+        } else if let Some(set) = strip_call(right, any) {
+            let rows = if is_query(set) { set.to_owned() } else { format!("SELECT UNNEST({set})") };
+            membership(left, &rows, depth)?
         } else {
-            (left, vec![right])
+            equation(left, right)?
         };
-        let is_literal = |it: &&str| pieces::literal(bare(it), Dialect::Postgresql).is_some();
-        let is_field =
-            is_operand(bare(field)) && !bare(field).starts_with('\'') && !uses_key(field);
-        if !is_field || !uses_key(text) || !literals.iter().all(is_literal) {
-            return None;
-        }
-        let equations = Vec::from_iter(literals.iter().map(|literal| equation(field, literal)));
-        Some(format!("{}({})", if is_negated { "NOT " } else { "" }, equations.join(" OR ")))
+        Some(format!("{}({comparison})", if is_negated { "NOT " } else { "" }))
     })
+}
+
+/// Rewrites `member IN (set)`.
+fn membership(member: &str, set: &str, depth: usize) -> Option<String> {
+    if !is_query(set) {
+        let equations = split(set, ",").into_iter().map(|item| equation(member, item));
+        return equations.collect::<Option<Vec<_>>>().map(|it| it.join(" OR "));
+    }
+    // The key is in lower case already.
+    (is_literal(member) && uses_key(member)).then(|| {
+        format!(
+            "{member} IN (SELECT CASE WHEN {} THEN LOWER(ppsw_value::text) ELSE ppsw_value::text END \
+             FROM ({}) AS ppsw_set (ppsw_value))",
+            is_citext("ppsw_value"),
+            adapt_within(set, depth + 1)
+        )
+    })
+}
+
+fn is_query(text: &str) -> bool {
+    split(text, "select").len() > 1
+}
+
+fn is_literal(operand: &str) -> bool {
+    pieces::literal(bare(operand), Dialect::Postgresql).is_some()
+}
+
+fn is_field(operand: &str) -> bool {
+    let operand = bare(operand);
+    let is_set = ["any", "some", "all"].iter().any(|word| strip_call(operand, word).is_some());
+    is_operand(operand) && !operand.starts_with('\'') && !uses_key(operand) && !is_set
 }
 
 /// Returns an operand without its parentheses and its collation.
@@ -108,8 +136,14 @@ fn bare(operand: &str) -> &str {
     unwrapped(split(unwrapped(operand), "collate")[0])
 }
 
-/// The first comparison lets the database join the tables without testing every pair of rows.
-fn equation(field: &str, literal: &str) -> String {
-    let is_citext = is_citext(field);
-    format!("LOWER(({field})::text) = LOWER({literal}) AND ({field} = {literal} OR {is_citext})")
+/// Rewrites the equation of a field and a literal. Its first comparison lets the database join the
+/// tables without testing every pair of rows.
+fn equation(one: &str, other: &str) -> Option<String> {
+    let (field, literal) = if is_literal(one) { (other, one) } else { (one, other) };
+    (is_field(field) && is_literal(literal)).then(|| {
+        let is_citext = is_citext(field);
+        format!(
+            "LOWER(({field})::text) = LOWER({literal}) AND ({field} = {literal} OR {is_citext})"
+        )
+    })
 }
