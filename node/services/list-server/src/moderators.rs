@@ -123,29 +123,33 @@ impl Job<'_> {
         Ok(done("sent a summary to the moderators"))
     }
 
-    /// Sends a notice to the moderators, or to the managers if routing fails for every moderator.
+    /// Sends a notice to the moderators, or else to the managers, or else to the postmaster.
     async fn send_to_moderators(&mut self, mut notice: Notice) -> Result<(), ListError> {
-        if self.configuration.tables().len(&self.list.table("moderators")) > 0 {
-            let origin = self.deps().origin();
-            let context = MessageContext {
-                personality: &origin.personality,
-                kind: Some(SenderKind::Notice),
-                ..MessageContext::default()
-            };
-            let routes = self.configuration.routes();
-            let dns = &*self.deps().dns;
-            let targets =
-                timeout(ROUTING_TIMEOUT, Box::pin(route(routes, dns, &context, &notice.to))).await;
-            let all_fail = targets.is_ok_and(|targets| {
-                // Copies that a router with `unseen` makes do not count as reaching a moderator.
-                let mut moderator_targets = targets.iter().filter(|target| target.copy.is_none());
-                moderator_targets.all(|target| matches!(target.result, RouteResult::Fail(_)))
-            });
-            if all_fail {
-                notice.to = self.list.other("owner");
+        if self.takes_no_notice(&notice.to).await {
+            notice.to = self.list.other("owner");
+            if self.takes_no_notice(&notice.to).await {
+                notice.to = format!("postmaster@{}", self.configuration.options().qualify_domain);
             }
         }
         self.send(&notice).await
+    }
+
+    /// Whether an address leads only to failures, and to lists, which discard a notice.
+    async fn takes_no_notice(&self, address: &str) -> bool {
+        let origin = self.deps().origin();
+        let context = MessageContext {
+            personality: &origin.personality,
+            kind: Some(SenderKind::Notice),
+            ..MessageContext::default()
+        };
+        let routing = route(self.configuration.routes(), &*self.deps().dns, &context, address);
+        let Ok(targets) = timeout(ROUTING_TIMEOUT, Box::pin(routing)).await else { return false };
+        // Copies that a router with `unseen` makes do not count as reaching somebody.
+        targets.iter().filter(|target| target.copy.is_none()).all(|target| match &target.result {
+            RouteResult::Fail(_) => true,
+            RouteResult::Deliver(to) => to.transport == ppsw_policy::lists::TRANSPORT,
+            RouteResult::Defer(_) | RouteResult::Expand(_) => false,
+        })
     }
 
     /// Returns the URL of the page with the list's held messages, if the site has web pages.

@@ -145,6 +145,33 @@ fn list_takes_posts_and_members() {
     assert_eq!(posts, 2, "anna and ben got one message");
 }
 
+#[test]
+fn people_hear_of_mail_although_lists_lead_to_lists() {
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
+    let set = |table: &str, lines: &str| {
+        fs::write(cluster.dir().join("config/lists").join(table), lines).unwrap();
+        cluster.apply_config();
+    };
+    for (list, settings) in [("tea", "posting: moderated\n"), ("team", "")] {
+        write_list(&cluster, list, &["anna@example.org".to_owned()], settings);
+    }
+
+    // A list would discard the notice.
+    set("tea/moderators", "team@lists.cam.ac.uk\n");
+    send(&cluster, 1, AUTHOR, "tea@lists.cam.ac.uk", "scones", "Who has some?");
+    arrived(&cluster, MANAGER, "needs approval");
+
+    set("tea/managers", "ben@example.org\nteam-owner@lists.cam.ac.uk\n");
+    set("team/managers", "carl@example.org\nowner-tea@lists.cam.ac.uk\n");
+    send(&cluster, 1, AUTHOR, "tea-owner@lists.cam.ac.uk", "hello", "Who is there?");
+    arrived(&cluster, "ben@example.org", "hello");
+    arrived(&cluster, "carl@example.org", "hello");
+    wait_for("the held post alone", PATIENCE, || {
+        (cluster.ctl_json(&["queue", "list"]).as_array()?.len() == 1).then_some(())
+    });
+    assert!(!ppsw_tests::hops::mainlog(&cluster).contains(" ** "));
+}
+
 /// Members of the large list. The domain of every hundredth refuses its mail.
 const MEMBERS: usize = 20_000;
 
