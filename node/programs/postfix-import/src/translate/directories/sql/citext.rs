@@ -127,8 +127,7 @@ fn is_literal(operand: &str) -> bool {
 
 fn is_field(operand: &str) -> bool {
     let operand = bare(operand);
-    let is_set = ["any", "some", "all"].iter().any(|word| strip_call(operand, word).is_some());
-    is_operand(operand) && !operand.starts_with('\'') && !uses_key(operand) && !is_set
+    is_operand(operand) && !operand.starts_with('\'') && !uses_key(operand)
 }
 
 /// Returns an operand without its parentheses and its collation.

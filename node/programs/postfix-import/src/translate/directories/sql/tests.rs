@@ -16,6 +16,7 @@ fn query_whose_keys_are_not_in_the_database_is_refused() {
     for filter in [
         "k LIKE '%s'",
         "'%s' REGEXP k",
+        "'%s' = ANY(keys)",
         "k != '%s'",
         "k >= '%s'",
         "NOT k = '%s'",

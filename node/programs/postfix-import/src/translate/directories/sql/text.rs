@@ -28,9 +28,11 @@ pub(super) fn parts_in(text: &str) -> BTreeSet<KeyPart> {
     text.split('%').skip(1).filter_map(|rest| part_for(rest.chars().next()?)).collect()
 }
 
-/// Whether a text is a single name, literal or call, without operators.
+/// Whether a text is a single name, literal or call, without operators. `ANY(…)` only looks like a
+/// call, and belongs to the comparison before it.
 pub(super) fn is_operand(text: &str) -> bool {
-    !text.is_empty() && outline(text).chars().all(|c| is_word_char(c) || c == '?')
+    let is_set = ["any", "some", "all"].iter().any(|word| strip_call(text, word).is_some());
+    !text.is_empty() && !is_set && outline(text).chars().all(|c| is_word_char(c) || c == '?')
 }
 
 /// Whether one of these keywords or operators occurs outside quotes and parentheses.
