@@ -10,7 +10,11 @@ use ppsw_base::{Envelope, MessageId, SenderKind, UnixMs, levels::SUMMARY_LEVEL};
 use ppsw_client::envelope::RecipientResult;
 use ppsw_interface::Cluster as _;
 use ppsw_list_rules::{Notice, Received, Settings, Waiting};
-use ppsw_policy::route::{MessageContext, RouteResult, route};
+use ppsw_mail::AddrSpec;
+use ppsw_policy::{
+    lists::{self, List},
+    route::{MessageContext, RouteResult, route},
+};
 use ppsw_sys::blocking;
 use tokio::time::timeout;
 
@@ -134,7 +138,8 @@ impl Job<'_> {
         self.send(&notice).await
     }
 
-    /// Whether an address leads only to failures, and to lists, which discard a notice.
+    /// Whether an address leads only to failures, and to the posting addresses of lists, which discard
+    /// a notice.
     async fn takes_no_notice(&self, address: &str) -> bool {
         let origin = self.deps().origin();
         let context = MessageContext {
@@ -147,7 +152,14 @@ impl Job<'_> {
         // Copies that a router with `unseen` makes do not count as reaching somebody.
         targets.iter().filter(|target| target.copy.is_none()).all(|target| match &target.result {
             RouteResult::Fail(_) => true,
-            RouteResult::Deliver(to) => to.transport == ppsw_policy::lists::TRANSPORT,
+            RouteResult::Deliver(to) => {
+                let name = AddrSpec::new(&target.address).local().to_ascii_lowercase();
+                to.transport == lists::TRANSPORT
+                    && self
+                        .configuration
+                        .tables()
+                        .has(&List { name: &name, ..self.list }.table("members"))
+            }
             RouteResult::Defer(_) | RouteResult::Expand(_) => false,
         })
     }

@@ -161,13 +161,20 @@ fn people_hear_of_mail_although_lists_lead_to_lists() {
     send(&cluster, 1, AUTHOR, "tea@lists.cam.ac.uk", "scones", "Who has some?");
     arrived(&cluster, MANAGER, "needs approval");
 
+    // Its address for requests passes the notice on.
+    write_list(&cluster, "cake", &["anna@example.org".to_owned()], "posting: moderated\n");
+    set("cake/moderators", "team-request@lists.cam.ac.uk\n");
+    set("team/managers", "carl@example.org\n");
+    send(&cluster, 1, AUTHOR, "cake@lists.cam.ac.uk", "cream", "Who has some?");
+    arrived(&cluster, "carl@example.org", "needs approval");
+
     set("tea/managers", "ben@example.org\nteam-owner@lists.cam.ac.uk\n");
     set("team/managers", "carl@example.org\nowner-tea@lists.cam.ac.uk\n");
     send(&cluster, 1, AUTHOR, "tea-owner@lists.cam.ac.uk", "hello", "Who is there?");
     arrived(&cluster, "ben@example.org", "hello");
     arrived(&cluster, "carl@example.org", "hello");
-    wait_for("the held post alone", PATIENCE, || {
-        (cluster.ctl_json(&["queue", "list"]).as_array()?.len() == 1).then_some(())
+    wait_for("the held posts alone", PATIENCE, || {
+        (cluster.ctl_json(&["queue", "list"]).as_array()?.len() == 2).then_some(())
     });
     assert!(!ppsw_tests::hops::mainlog(&cluster).contains(" ** "));
 }
