@@ -115,12 +115,11 @@ impl Meaning for Redirection {
         if data.has_only_empty_values() && is_blackhole(data.shown()) {
             return Ok(Self::Blackhole);
         }
-        // The text after `:fail:` may mention it.
-        let has_defer = data.runs().any(|run| run.origin.is_none() && run.text.contains(DEFER));
-        if has_defer && !parts(data).iter().any(|part| matches!(part, Part::Fail(_))) {
+        let parts = parts(data);
+        if data.shown().contains(DEFER) && parts.iter().any(Part::defers) {
             return Ok(Self::Defer);
         }
-        Self::of_parts(parts(data))
+        Self::of_parts(parts)
     }
 }
 
@@ -129,6 +128,14 @@ enum Part<'a> {
     Address(Span<'a>),
     Fail(Span<'a>),
     Forbidden(Span<'a>),
+}
+
+impl Part<'_> {
+    /// Whether a table has put [`DEFER`] in the place of the address, or of a part of it.
+    fn defers(&self) -> bool {
+        let (Self::Address(text) | Self::Forbidden(text)) = self else { return false };
+        text.unquoted_chars().map(|(_, c)| c).collect::<String>().contains(DEFER)
+    }
 }
 
 /// Splits data at its commas. A special item, which begins with `:`, takes all the remaining text.
@@ -312,6 +319,17 @@ mod tests {
             ("<", vec![Address("<")]),
         ] {
             assert_eq!(items(data), expected, "{data}");
+        }
+    }
+
+    #[test]
+    fn only_a_bare_defer_makes_mail_wait() {
+        let defers = |data: &str| Redirection::read(data.into()).ok() == Some(Redirection::Defer);
+        for data in [":defer:", "a@:defer:", "a@x, b.:defer:@x"] {
+            assert!(defers(data), "{data}");
+        }
+        for data in [r#""re:defer:"@x"#, "Team :defer: <a@x>", ":fail: see :defer:"] {
+            assert!(!defers(data), "{data}");
         }
     }
 
