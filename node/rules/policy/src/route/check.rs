@@ -235,6 +235,35 @@ impl Routes<'_> {
         for (router, _) in uses.iter().filter(|(_, usage)| *usage == TableUse::TemplatePart) {
             self.check_template_parts(router, table, domain, faults);
         }
+        if !uses.is_empty() && self.meanings(table).is_empty() && !self.rewrites.reads(table) {
+            self.check_domain_values(&uses, table, domain, faults);
+        }
+    }
+
+    /// Finds the values with an `@` that all routers in `uses` would put in the place of a domain. If
+    /// only some would, the entry may be meant for another.
+    fn check_domain_values(
+        &self,
+        uses: &[(&Router, TableUse)],
+        table: &str,
+        domain: &str,
+        faults: &mut Faults,
+    ) {
+        let tables = &self.definitions.tables;
+        for (key, value, line) in tables.entries(table).filter(|(_, value, _)| value.contains('@'))
+        {
+            let is_misplaced = uses.iter().all(|(router, usage)| match (&router.action, usage) {
+                (Action::Redirect { to: To::Text(to), .. }, TableUse::TemplatePart) => {
+                    let result = to.value(&MadeUpFacts::new(tables, key, domain));
+                    matches!(result, Some(Ok(result)) if result.has_address_for_domain(value))
+                }
+                _ => false,
+            });
+            if is_misplaced {
+                let advice = "remove the `@` and what precedes it";
+                faults.add(line, format!("expected a domain, but found {value:?}; {advice}"));
+            }
+        }
     }
 
     /// Checks a table whose values `router` inserts into a template. Such a part has no syntax of
@@ -246,12 +275,12 @@ impl Routes<'_> {
         domain: &str,
         faults: &mut Faults,
     ) {
-        for (key, value, line) in self.definitions.tables.entries(table) {
+        for (key, _, line) in self.definitions.tables.entries(table) {
             if faults.found.iter().any(|fault| fault.line == line) {
                 continue;
             }
             let facts = MadeUpFacts::new(&self.definitions.tables, key, domain);
-            for what in self.result_faults(router, &facts, value) {
+            for what in self.result_faults(router, &facts) {
                 faults.add(line, what);
             }
         }
@@ -272,16 +301,10 @@ impl Routes<'_> {
         }
     }
 
-    /// Finds errors in the addresses or the route that a router makes from made-up facts, which lead
-    /// to an entry with this `value`.
-    fn result_faults(&self, router: &Router, facts: &MadeUpFacts<'_>, value: &str) -> Vec<String> {
+    /// Finds errors in the addresses or the route that a router makes from made-up facts.
+    fn result_faults(&self, router: &Router, facts: &MadeUpFacts<'_>) -> Vec<String> {
         match &router.action {
             Action::Redirect { to: To::Text(to), allow_fail, .. } => match to.value(facts) {
-                Some(Ok(redirection)) if redirection.has_address_for_domain(value) => {
-                    vec![format!(
-                        "expected a domain, but found {value:?}; remove the `@` and what precedes it"
-                    )]
-                }
                 Some(Ok(redirection)) => redirection.faults(*allow_fail),
                 _ => Vec::new(),
             },

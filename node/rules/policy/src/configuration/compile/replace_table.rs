@@ -105,6 +105,24 @@ mod tests {
         assert_eq!(old.with_table(path, b"\na@x;b@x\n", &review).unwrap_err()[0].line, 2);
     }
 
+    #[test]
+    fn address_is_no_fault_in_a_table_that_is_not_only_for_domains() {
+        let domains = r#"redirect "domains" to="{local_part}@{table:t:{domain}}""#;
+        for (more, expected) in [
+            ("}", 1),
+            (r#"redirect "people" to="{table:t:{local_part}}"; }"#, 0),
+            (r#"aliases "people" tables="t"; }"#, 0),
+        ] {
+            let policy = format!("routers {{ {domains}; {more}");
+            let files = [("policy.kdl", &*policy), ("tables/t", "")];
+            let files = files.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec()));
+            let site = Configuration::from_files(&files.into()).unwrap();
+            let faults =
+                site.table_faults("tables/t", b"anna anna@x.example\nold.example x.example\n");
+            assert_eq!(faults.len(), expected, "{more}: {faults:?}");
+        }
+    }
+
     #[tokio::test]
     async fn entry_with_unknown_recipients_defers_its_mail() {
         use crate::{
