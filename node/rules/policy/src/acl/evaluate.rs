@@ -78,6 +78,7 @@ use crate::{
         slots::Domain,
         template::{Facts, Placeholder, Template},
     },
+    rate::Rate,
     tables::{Misses, Tables},
 };
 
@@ -163,6 +164,8 @@ pub(super) struct Evaluation<'a> {
     /// How many calls of auxiliary ACLs enclose the current rule.
     depth: usize,
     check_state: calls::CheckState,
+    /// The rates and counter names that this run has charged, if it may be one of several.
+    counters: Vec<(Rate, String)>,
     /// Notes for an explanation, if one was requested.
     explanation_notes: Option<Notes>,
 }
@@ -282,6 +285,7 @@ impl<'a> Evaluation<'a> {
             filter_results: String::new(),
             score: None,
             suspects_virus: false,
+            counters: Vec::new(),
             is_accepted_sender: false,
             is_in_warn_rule: false,
             statement: Statement::default(),

@@ -133,6 +133,12 @@ async fn message_counts_once_for_a_rate_although_its_rules_run_for_each_group() 
         send_to_three_groups(&bench, reply).await;
     }
 
+    // Two rules with one counter charge it twice, as they do without groups.
+    let bench = site_with_data_rule(r#"defer rate-over="4/1h"; defer rate-over="4/1h""#);
+    for reply in ["250", "250", "451"] {
+        send_to_three_groups(&bench, reply).await;
+    }
+
     // A rate for each group still counts the message for each of them.
     let bench = site_with_data_rule(r#"defer rate-over="1/1h" per="{setting:name}""#);
     send_to_three_groups(&bench, "250").await;

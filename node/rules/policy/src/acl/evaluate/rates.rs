@@ -59,17 +59,20 @@ impl Evaluation<'_> {
         outcome
     }
 
-    /// Charges an event at most once, although the rules may run again for each group of recipients,
-    /// or with refreshed tables.
+    /// Charges an event as a single run would, although the rules may run again for each group of
+    /// recipients, or with refreshed tables.
     pub(super) async fn charge_once(&mut self, rate: Rate, key: &str) -> RateOutcome {
-        let earlier_runs = self.transaction.earlier_acl_runs.as_deref();
-        if let Some(outcome) = earlier_runs.and_then(|runs| runs.rate_outcome(rate, key)) {
+        let Some(earlier_runs) = self.transaction.earlier_acl_runs.as_deref() else {
+            return self.charge(rate, key).await;
+        };
+        let counter = (rate, key.to_owned());
+        let times = self.counters.iter().filter(|it| **it == counter).count();
+        self.counters.push(counter);
+        if let Some(outcome) = earlier_runs.rate_outcome(rate, key, times) {
             return outcome;
         }
         let outcome = self.charge(rate, key).await;
-        if let Some(earlier_runs) = earlier_runs {
-            earlier_runs.record_rate_outcome(rate, key.to_owned(), outcome);
-        }
+        earlier_runs.record_rate_outcome(rate, key.to_owned(), outcome);
         outcome
     }
 }
