@@ -35,6 +35,7 @@ pub(crate) async fn operate(
         all: selection.all,
         rejection: None,
         only_quarantined: false,
+        counts_members: true,
     };
 
     let plan = Plan { verb: &verb, standing: selection.standing };

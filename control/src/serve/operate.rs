@@ -34,6 +34,15 @@ struct Target {
     selected: Vec<Selected>,
 }
 
+/// Keeps the request of an older `ppswctl` from changing mail that its preview has not counted, which
+/// is the mail that matches only behind an alias or a list.
+pub(super) fn as_counted(mut request: pb::OperateRequest) -> pb::OperateRequest {
+    if let Some(filter) = request.filter.as_mut().filter(|_| !request.counts_members) {
+        filter.only_recipients = filter.recipient.is_some() || filter.domain.is_some();
+    }
+    request
+}
+
 /// Asks the nodes one after the other. If one does not answer, or stops, its last page names it.
 pub(super) fn everywhere(
     context: &Arc<Context>,

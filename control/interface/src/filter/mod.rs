@@ -49,6 +49,8 @@ pub struct Filter {
     domain: Option<Pattern>,
     /// Like `domain`, but the recipient that leads to a member does not count.
     final_domain: Option<Pattern>,
+    /// `recipient` and `domain` match only the address of a member's recipient.
+    only_recipients: bool,
     user: Option<Pattern>,
     client: Option<Client>,
     state: Option<StateCondition>,
@@ -120,6 +122,7 @@ impl Filter {
             recipient: stored_pattern(filter.recipient),
             domain: stored_pattern(filter.domain),
             final_domain: stored_pattern(filter.final_domain),
+            only_recipients: filter.only_recipients,
             user: stored_pattern(filter.user),
             client: filter.client.filter(|text| !text.is_empty()).map(|text| Client::new(&text)),
             state,
@@ -163,6 +166,7 @@ impl Filter {
     /// differ only in their ids, times, clients and the local parts of their recipients.
     pub fn is_about_classes(&self) -> bool {
         self.recipient.is_none()
+            && !self.only_recipients
             && self.client.is_none()
             && self.received_until.is_none()
             && self.received_from.is_none()
@@ -296,7 +300,8 @@ impl Filter {
                 || self.is_locked(message)
         };
         let names = [member.address(), &member.entry.recipient.address];
-        self.matches_names(&names, &self.lists_of(message, member))
+        let names = if self.only_recipients { &names[1..] } else { &names };
+        self.matches_names(names, &self.lists_of(message, member))
             && (self.state.is_none() || self.matches_state(member.state, is_held()))
             && self.within.as_ref().is_none_or(|selection| selection.has(message.id, member))
             && (self.confirmed.is_empty()
@@ -322,7 +327,7 @@ impl Filter {
     /// Returns the addresses that were expanded to a member, if the filter names a single one.
     fn lists_of<'a>(&self, message: &'a QueuedMessage, member: &Member<'_>) -> Vec<&'a str> {
         let names_one = self.recipient.as_ref().is_some_and(|it| !it.text().starts_with('*'));
-        if names_one && member.entry.recipient.owner != Owner::Redirected {
+        if names_one && !self.only_recipients && member.entry.recipient.owner != Owner::Redirected {
             message.ancestors(member.recipient)
         } else {
             Vec::new()

@@ -67,6 +67,40 @@ fn released_ppswctl_goes_past_a_node_that_waits_to_rejoin() {
     assert!(said.contains(expected), "{said}");
 }
 
+#[test]
+#[ignore = "needs the programs of a released version: tests/run upgrade"]
+fn released_ppswctl_drops_no_mail_that_it_cannot_count() {
+    let cluster = Cluster::start_with(&["--nodes", "1"]);
+    let policy = r#"
+        personality "mx" name="mx.example.edu"
+        acl "mx" { rcpt { require hosts="127.0.0.0/8"; accept; } }
+        routers {
+            redirect "team" local-parts="team" to="a@far.example, b@other.example"
+            manualroute "down" route="127.0.0.1:1" transport="smtp"
+        }
+        transports { smtp "smtp"; }"#;
+    let dir = cluster.dir().join("site");
+    std::fs::create_dir(&dir).unwrap();
+    std::fs::write(dir.join("policy.kdl"), policy).unwrap();
+    cluster.ctl_json(&["tables", "push", dir.to_str().unwrap(), "--reason", "x", "--force"]);
+    for to in ["u@far.example", "team@example.edu"] {
+        send_message(cluster.node(1).mx, "s@example.edu", &[to], b"\r\nx\r\n").unwrap();
+    }
+    let waiting = || {
+        let list = cluster.ctl_json(&["queue", "list", "--domain", "far.example"]);
+        list.as_array().unwrap().len()
+    };
+    wait_for("both messages", PATIENCE, || (waiting() == 2).then_some(()));
+
+    let drop = ["queue", "drop", "--domain", "far.example", "--reason", "x"];
+    let mut command = Command::new(released().join("ppswctl"));
+    command.arg("--cluster").arg(cluster.dir().join("cluster.json")).args(drop);
+    assert!(command.output().unwrap().status.success());
+    assert_eq!(waiting(), 1);
+    cluster.ctl_json(&drop);
+    assert_eq!(waiting(), 0);
+}
+
 /// Each version writes the entries that no verb causes, and the other one applies them: expansions,
 /// rewrites, low-water marks, and those for a node that is silent and returns.
 #[test]
