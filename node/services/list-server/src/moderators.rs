@@ -48,6 +48,16 @@ pub(super) enum HeldKind<'a> {
     },
 }
 
+/// What becomes of a notice to some people. The best result among them counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum NoticeFate {
+    /// It waits in the queue, like a bounce that cannot be delivered.
+    Fails,
+    /// It reaches the posting address of a list.
+    Discarded,
+    MayArrive,
+}
+
 impl Job<'_> {
     /// Asks the moderators about the message that is held as `id`, now or in the next summary.
     pub(super) async fn tell_moderators(
@@ -127,20 +137,22 @@ impl Job<'_> {
         Ok(done("sent a summary to the moderators"))
     }
 
-    /// Sends a notice to the moderators, or else to the managers, or else to the postmaster.
+    /// Sends a notice to the moderators, or to the managers if it reaches no moderator. If another list
+    /// would discard that too, the postmaster gets it.
     async fn send_to_moderators(&mut self, mut notice: Notice) -> Result<(), ListError> {
-        if self.takes_no_notice(&notice.to).await {
+        let has_moderators = self.configuration.tables().len(&self.list.table("moderators")) > 0;
+        let mut fate = self.fate_of_notice(&notice.to).await;
+        if has_moderators && fate != NoticeFate::MayArrive {
             notice.to = self.list.other("owner");
-            if self.takes_no_notice(&notice.to).await {
-                notice.to = format!("postmaster@{}", self.configuration.options().qualify_domain);
-            }
+            fate = self.fate_of_notice(&notice.to).await;
+        }
+        if fate == NoticeFate::Discarded {
+            notice.to = format!("postmaster@{}", self.configuration.options().qualify_domain);
         }
         self.send(&notice).await
     }
 
-    /// Whether an address leads only to failures, and to the posting addresses of lists, which discard
-    /// a notice.
-    async fn takes_no_notice(&self, address: &str) -> bool {
+    async fn fate_of_notice(&self, address: &str) -> NoticeFate {
         let origin = self.deps().origin();
         let context = MessageContext {
             personality: &origin.personality,
@@ -148,20 +160,24 @@ impl Job<'_> {
             ..MessageContext::default()
         };
         let routing = route(self.configuration.routes(), &*self.deps().dns, &context, address);
-        let Ok(targets) = timeout(ROUTING_TIMEOUT, Box::pin(routing)).await else { return false };
+        let Ok(targets) = timeout(ROUTING_TIMEOUT, Box::pin(routing)).await else {
+            return NoticeFate::MayArrive;
+        };
+        let is_list = |address: &str| {
+            let name = AddrSpec::new(address).local().to_ascii_lowercase();
+            self.configuration.tables().has(&List { name: &name, ..self.list }.table("members"))
+        };
         // Copies that a router with `unseen` makes do not count as reaching somebody.
-        targets.iter().filter(|target| target.copy.is_none()).all(|target| match &target.result {
-            RouteResult::Fail(_) => true,
-            RouteResult::Deliver(to) => {
-                let name = AddrSpec::new(&target.address).local().to_ascii_lowercase();
-                to.transport == lists::TRANSPORT
-                    && self
-                        .configuration
-                        .tables()
-                        .has(&List { name: &name, ..self.list }.table("members"))
+        let fates = targets.iter().filter(|it| it.copy.is_none()).map(|it| match &it.result {
+            RouteResult::Fail(_) => NoticeFate::Fails,
+            RouteResult::Deliver(to)
+                if to.transport == lists::TRANSPORT && is_list(&it.address) =>
+            {
+                NoticeFate::Discarded
             }
-            RouteResult::Defer(_) | RouteResult::Expand(_) => false,
-        })
+            _ => NoticeFate::MayArrive,
+        });
+        fates.max().unwrap_or(NoticeFate::Fails)
     }
 
     /// Returns the URL of the page with the list's held messages, if the site has web pages.
