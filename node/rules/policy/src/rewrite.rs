@@ -338,11 +338,6 @@ impl Rewrites {
         tables
     }
 
-    /// Whether the replacement of a rule looks in a table.
-    pub(crate) fn reads(&self, table: &str) -> bool {
-        self.rules.iter().flat_map(|rule| &rule.to).any(|to| to.table_names().contains(&table))
-    }
-
     /// Applies the rule `qualify` of a block to a header. Returns `None` if nothing changes.
     pub(crate) fn qualified(&self, set: &RuleSet, header: &[u8]) -> Option<Vec<u8>> {
         let (_, domain) = self.qualify.iter().find(|(block, _)| block == set)?;

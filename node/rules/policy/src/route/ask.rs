@@ -28,7 +28,7 @@ use super::{
     hosts::{HostOutcome, RouteOptions, Search},
     manual_route::ManualRoute,
     notes::Lookups,
-    redirect::Redirection,
+    redirect::{Redirection, address_for_domain},
     resolver::AddressResolver,
     router::{Action, Command, NotFound, OwnHost, Precondition, Router, Routes, To, Transport},
     target::RouteResult,
@@ -417,6 +417,15 @@ impl AddressResolver<'_> {
             None => declines("a table has no such entry"),
             Some(Err(misfit)) => misfits(&misfit),
             Some(Ok(Redirection::Addresses(new))) => {
+                if let To::Text(to) = to
+                    && new.iter().any(|address| address.local.contains('@'))
+                    && let Some(value) = address_for_domain(to, view)
+                {
+                    let name = &router.name;
+                    return RouterOutcome::Defer(format!(
+                        "router {name} expected a domain in its table, but found {value:?}"
+                    ));
+                }
                 self.redirect_to_addresses(router, view, taken, &new)
             }
             Some(Ok(Redirection::Blackhole)) => self.discarded(router, view),

@@ -235,35 +235,6 @@ impl Routes<'_> {
         for (router, _) in uses.iter().filter(|(_, usage)| *usage == TableUse::TemplatePart) {
             self.check_template_parts(router, table, domain, faults);
         }
-        if !uses.is_empty() && self.meanings(table).is_empty() && !self.rewrites.reads(table) {
-            self.check_domain_values(&uses, table, domain, faults);
-        }
-    }
-
-    /// Finds the values with an `@` that all routers in `uses` would put in the place of a domain. If
-    /// only some would, the entry may be meant for another.
-    fn check_domain_values(
-        &self,
-        uses: &[(&Router, TableUse)],
-        table: &str,
-        domain: &str,
-        faults: &mut Faults,
-    ) {
-        let tables = &self.definitions.tables;
-        for (key, value, line) in tables.entries(table).filter(|(_, value, _)| value.contains('@'))
-        {
-            let is_misplaced = uses.iter().all(|(router, usage)| match (&router.action, usage) {
-                (Action::Redirect { to: To::Text(to), .. }, TableUse::TemplatePart) => {
-                    let result = to.value(&MadeUpFacts::new(tables, key, domain));
-                    matches!(result, Some(Ok(result)) if result.has_address_for_domain(value))
-                }
-                _ => false,
-            });
-            if is_misplaced {
-                let advice = "remove the `@` and what precedes it";
-                faults.add(line, format!("expected a domain, but found {value:?}; {advice}"));
-            }
-        }
     }
 
     /// Checks a table whose values `router` inserts into a template. Such a part has no syntax of

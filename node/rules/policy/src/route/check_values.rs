@@ -12,7 +12,7 @@ use crate::{
 
 /// The meaning of the values in a table.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ValueMeaning {
+enum ValueMeaning {
     /// A value is a list of addresses, or a failure.
     Aliases,
     /// A value is the single address that a rewriting rule `map` substitutes.
@@ -87,7 +87,7 @@ impl Routes<'_> {
     }
 
     /// Returns the ways in which routers and rewriting rules interpret the values of a table.
-    pub(super) fn meanings(&self, table: &str) -> Vec<ValueMeaning> {
+    fn meanings(&self, table: &str) -> Vec<ValueMeaning> {
         let mut searches: Vec<(Option<&Search>, ValueMeaning)> = Vec::new();
         for router in &self.routing.routers {
             match &router.action {

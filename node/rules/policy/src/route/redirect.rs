@@ -16,6 +16,7 @@ use crate::{
         filled::Span,
         mapping::failure,
         slots::{Meaning, Misfit, NewAddress, Wording, bracketed},
+        template::{Facts, Piece, Template},
     },
 };
 
@@ -79,22 +80,6 @@ impl Redirection {
         Ok(Self::Addresses(addresses))
     }
 
-    /// Whether `value` has an `@` and stands where a domain belongs, so that the `@` before it has
-    /// become part of a local part.
-    pub(super) fn has_address_for_domain(&self, value: &str) -> bool {
-        let (Self::Addresses(addresses), Some((local, domain))) = (self, value.rsplit_once('@'))
-        else {
-            return false;
-        };
-        addresses.iter().any(|address| {
-            address.local.ends_with(&format!("@{local}\""))
-                && address
-                    .domain
-                    .as_ref()
-                    .is_some_and(|it| it.to_lowercase().starts_with(&domain.to_lowercase()))
-        })
-    }
-
     /// Returns the reasons why mail for its items cannot be delivered.
     pub(super) fn faults(&self, allow_fail: bool) -> Vec<String> {
         match self {
@@ -107,6 +92,20 @@ impl Redirection {
             Self::Blackhole | Self::Defer => Vec::new(),
         }
     }
+}
+
+/// Returns what a table has supplied for a domain, if that has an `@`. The template's own `@` would
+/// become part of a local part, so the mail would go to an address that nobody has.
+pub(super) fn address_for_domain(to: &Template<Redirection>, facts: &dyn Facts) -> Option<String> {
+    to.pieces().array_windows().find_map(|pair| {
+        let [Piece::Text(before), lookup @ (Piece::Table { .. } | Piece::Search { .. })] = pair
+        else {
+            return None;
+        };
+        let value =
+            Template::of_piece(before.ends_with('@').then(|| lookup.clone())?).fill(facts)?;
+        value.split(',').next()?.contains('@').then_some(value)
+    })
 }
 
 impl Meaning for Redirection {

@@ -94,3 +94,19 @@ async fn deferral_names_the_hop_only_if_the_policy_has_chosen_it() {
         );
     }
 }
+
+#[tokio::test]
+async fn address_from_a_table_may_become_a_local_part() {
+    let policy = r#"routers {
+        redirect "gateway" domains="d.example" to="{local_part}={table:t:{local_part}}@{table:t:gateway}"
+        manualroute "all" route="192.0.2.1" transport="smtp"
+    }
+    transports { smtp "smtp" }"#;
+    let files = [(POLICY, policy), ("tables/t", "anna a@x.example\ngateway g.example\n")];
+    let files = files.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec()));
+    let c = Configuration::from_files(&files.into()).unwrap();
+    let (dns, context) = (FixedDns::default(), MessageContext::default());
+    let target = route(c.routes(), &dns, &context, "anna@d.example").await.remove(0);
+    assert!(matches!(target.result, RouteResult::Deliver(_)), "{target:?}");
+    assert_eq!(target.address, r#""anna=a@x.example"@g.example"#);
+}

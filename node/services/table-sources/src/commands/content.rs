@@ -308,10 +308,8 @@ mod tests {
 
     #[test]
     fn new_key_with_a_bad_part_of_an_address_defers_its_mail() {
-        for bad in ["bad..example", "@x.example", "ben@X.example"] {
-            let loaded = load("homes", "", format!("good x.example\nnew {bad}\n").as_bytes());
-            assert_eq!(loaded, Ok(("good=x.example new=:defer:".to_owned(), 1)), "{bad}");
-        }
+        let loaded = load("homes", "", b"good x.example\nnew bad..example\n");
+        assert_eq!(loaded, Ok(("good=x.example new=:defer:".to_owned(), 1)));
     }
 
     #[test]

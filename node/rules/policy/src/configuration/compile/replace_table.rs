@@ -105,24 +105,6 @@ mod tests {
         assert_eq!(old.with_table(path, b"\na@x;b@x\n", &review).unwrap_err()[0].line, 2);
     }
 
-    #[test]
-    fn address_is_no_fault_in_a_table_that_is_not_only_for_domains() {
-        let domains = r#"redirect "domains" to="{local_part}@{table:t:{domain}}""#;
-        for (more, expected) in [
-            ("}", 1),
-            (r#"redirect "people" to="{table:t:{local_part}}"; }"#, 0),
-            (r#"aliases "people" tables="t"; }"#, 0),
-        ] {
-            let policy = format!("routers {{ {domains}; {more}");
-            let files = [("policy.kdl", &*policy), ("tables/t", "")];
-            let files = files.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec()));
-            let site = Configuration::from_files(&files.into()).unwrap();
-            let faults =
-                site.table_faults("tables/t", b"anna anna@x.example\nold.example x.example\n");
-            assert_eq!(faults.len(), expected, "{more}: {faults:?}");
-        }
-    }
-
     #[tokio::test]
     async fn entry_with_unknown_recipients_defers_its_mail() {
         use crate::{
@@ -145,14 +127,14 @@ mod tests {
             ("tables/postfix", "b@x.example :defer:\n"),
             ("tables/whole", "c :defer:\n"),
             ("tables/part", "d :defer:\n"),
-            ("tables/home", "e :defer:\n"),
+            ("tables/home", "e :defer:\ng @x.example\nh ben@x.example\n"),
             ("tables/name", "f :defer:\n"),
         ];
         let files = files.map(|(path, text)| (path.to_owned(), text.as_bytes().to_vec())).into();
         assert_eq!(crate::configuration::check::review::faults_of(&files), []);
         let configuration = Configuration::from_files(&files).unwrap();
         let context = MessageContext::default();
-        for address in ('a'..='f').map(|local| format!("{local}@x.example")) {
+        for address in ('a'..='h').map(|local| format!("{local}@x.example")) {
             let found =
                 route(configuration.routes(), &FixedDns::default(), &context, &address).await;
             assert!(matches!(found[0].result, RouteResult::Defer(_)), "{found:?}");
