@@ -113,7 +113,7 @@ impl Admin for Service {
     ) -> Result<Response<Self::OperateStream>, Status> {
         let by = caller_name(&request);
         let role = peer(&request)?.role;
-        let pages = self.operate_as(by, role, operate::as_counted(request.into_inner()))?;
+        let pages = self.operate_as(by, role, request.into_inner())?;
         Ok(Response::new(pages.map(Ok).boxed()))
     }
 

@@ -93,6 +93,7 @@ pub(crate) async fn apply(
         reason: action.reason.clone(),
         rejection,
         only_quarantined: action.verb.is_only_for_quarantine(),
+        counts_members: true,
         ..pb::OperateRequest::default()
     };
     // This only validates the request before it is sent to the nodes.

@@ -194,7 +194,8 @@ impl Node for Service {
     ) -> Result<Response<Self::OperateStream>, Status> {
         let request = request.into_inner();
         let filter = self.0.filter(request.filter.clone())?;
-        let pages = operate::here(Arc::clone(&self.0), filter, QueueAction::new(&request)?);
+        let action = QueueAction::new(&request)?;
+        let pages = operate::here(Arc::clone(&self.0), filter, action, request.counts_members);
         Ok(Response::new(pages.map(Ok).boxed()))
     }
 

@@ -34,15 +34,6 @@ struct Target {
     selected: Vec<Selected>,
 }
 
-/// Keeps the request of an older `ppswctl` from changing mail that its preview has not counted, which
-/// is the mail that matches only behind an alias or a list.
-pub(super) fn as_counted(mut request: pb::OperateRequest) -> pb::OperateRequest {
-    if let Some(filter) = request.filter.as_mut().filter(|_| !request.counts_members) {
-        filter.only_recipients = filter.recipient.is_some() || filter.domain.is_some();
-    }
-    request
-}
-
 /// Asks the nodes one after the other. If one does not answer, or stops, its last page names it.
 pub(super) fn everywhere(
     context: &Arc<Context>,
@@ -72,7 +63,7 @@ fn on_node(
         if let Ok(filter) = context.filter(request.filter.clone())
             && let Ok(action) = QueueAction::new(&request)
         {
-            return here(context, filter, action).boxed();
+            return here(context, filter, action, request.counts_members).boxed();
         }
         return stream::once(async move { silent }).boxed();
     }
@@ -81,10 +72,14 @@ fn on_node(
 }
 
 /// Applies the verb to all matching messages of the partitions that this node leads.
+///
+/// An older `ppswctl` does not count the addresses behind aliases in its preview, so nothing that
+/// cannot be undone may happen to them. Its request may have come through an older node.
 pub(super) fn here(
     context: Arc<Context>,
     filter: Filter,
     action: QueueAction,
+    counts_members: bool,
 ) -> impl Stream<Item = pb::OperatePage> + Send + 'static {
     let QueueAction { verb, by, reason } = &action;
     tracing::info!(?verb, by, reason, "operator changes messages");
@@ -101,6 +96,8 @@ pub(super) fn here(
     let final_page = pb::OperatePage { searched, ..pb::OperatePage::default() };
 
     let filter = if *verb == Verb::ReleaseOneHold { filter.with_held_spam() } else { filter };
+    let is_uncounted = verb.is_about_recipients() && !counts_members;
+    let filter = if is_uncounted { filter.with_only_recipients() } else { filter };
     let targets = select(led, filter, verb.clone());
     let action = Arc::new(action);
     let results = targets

@@ -4324,9 +4324,6 @@ pub struct QueueFilter {
     /// Like `domain`, but the alias that leads to an address does not count. From feature level 10 on.
     #[prost(string, optional, tag = "15")]
     pub final_domain: ::core::option::Option<::prost::alloc::string::String>,
-    /// `recipient` and `domain` match only the recipient itself, and no address that it leads to. Releases before 0.7.0 always do so.
-    #[prost(bool, tag = "16")]
-    pub only_recipients: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueRequest {
@@ -4729,7 +4726,7 @@ pub struct OperateRequest {
     /// With QUEUE_VERB_RELEASE, and from 0.7.0 on with QUEUE_VERB_DROP: refuses a message that an operator holds. Releases before 0.5.0 ignore it.
     #[prost(bool, tag = "8")]
     pub only_quarantined: bool,
-    /// The operator's program counts the addresses behind aliases. Otherwise `QueueFilter.only_recipients` applies.
+    /// The operator's program counts the addresses behind aliases. Otherwise `bounce`, `drop` and `redirect` leave them alone.
     #[prost(bool, tag = "9")]
     pub counts_members: bool,
 }

@@ -122,7 +122,7 @@ impl Filter {
             recipient: stored_pattern(filter.recipient),
             domain: stored_pattern(filter.domain),
             final_domain: stored_pattern(filter.final_domain),
-            only_recipients: filter.only_recipients,
+            only_recipients: false,
             user: stored_pattern(filter.user),
             client: filter.client.filter(|text| !text.is_empty()).map(|text| Client::new(&text)),
             state,
@@ -148,6 +148,13 @@ impl Filter {
     #[must_use]
     pub fn with_held_spam(self) -> Self {
         Self { takes_held_spam: true, ..self }
+    }
+
+    /// Keeps `recipient` and `domain` from matching the addresses behind aliases and lists.
+    #[must_use]
+    pub fn with_only_recipients(self) -> Self {
+        // A program that names a final domain knows these addresses.
+        Self { only_recipients: self.final_domain.is_none(), ..self }
     }
 
     /// Limits the filter to the recipients that an operator has confirmed.

@@ -233,6 +233,7 @@ impl<'a> PlannedAction<'a> {
             reason: reason.to_owned(),
             // This allows an empty filter, which selects every message.
             all: true,
+            counts_members: true,
             ..<_>::default()
         };
         let description =
