@@ -48,7 +48,7 @@ pub(super) enum HeldKind<'a> {
     },
 }
 
-/// What becomes of a notice to some people. The best result among them counts.
+/// The result that routing predicts for a notice. The best result among its recipients counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum NoticeFate {
     /// It waits in the queue, like a bounce that cannot be delivered.
